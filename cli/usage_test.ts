@@ -153,7 +153,7 @@ Deno.test("every flag of the Go original is accepted", async () => {
 
 Deno.test("help has everyday commands first, and the connection's flags last", async () => {
   const { out } = await runCli(["--help"]);
-  assert.match(out, /^Everyday:\n {2}deploy, up /m);
+  assert.match(out, /^Everyday:\n {2}up /m);
   assert.doesNotMatch(out, /^Commands:/m, "each command needs a group in cli/commands/help.ts");
   assert.match(
     (await runCli(["up", "--help"])).out,

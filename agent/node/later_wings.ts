@@ -70,6 +70,8 @@ export class LaterWings {
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
   readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
+  readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
+    this.#apps?.isRollingOut(id, replica) ?? false;
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;
   readonly routes = (own: OwnRoutes): RouteUpdate => ({

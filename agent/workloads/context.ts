@@ -92,6 +92,8 @@ export interface WorkloadManagerOptions {
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Reports whether a replica's application is being removed. */
   isRemoving: (replica: ReplicaSpec) => boolean;
+  /** Reports whether the rollout that has started a replica still waits for it. */
+  isRollingOut: (id: string, replica: { application: string; revision: string }) => boolean;
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
   /**

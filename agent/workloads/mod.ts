@@ -61,6 +61,7 @@ export interface WorkloadsOptions extends
     | "areNetworksReady"
     | "groupOf"
     | "isRemoving"
+    | "isRollingOut"
     | "routes"
     | "onChange"
     | "checkPlatform"
@@ -77,7 +78,8 @@ export interface WorkloadsWing {
 export async function openWorkloads(node: NodeContext, options: WorkloadsOptions): Promise<WorkloadsWing> {
   const { config, settings, stack, registry, log } = node;
   const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
-  const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, routes, onChange } = options.later;
+  const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, isRollingOut, routes, onChange } =
+    options.later;
   const policies = options.localTrust.policies.gate;
   const secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
@@ -100,6 +102,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     areNetworksReady: options.later.areNetworksReady,
     groupOf,
     isRemoving,
+    isRollingOut,
     routes,
     onChange,
     checkPlatform: options.later.checkPlatform,

@@ -116,7 +116,8 @@ export class Supervisor {
     workload.record = { ...record, failures, exitCode, exitReason };
     // If the agent ended the process because the workload was unhealthy, the exit code is ignored.
     const runEnd = { exitCode: isUnhealthy ? undefined : ending.exitCode, failures };
-    const outcome = outcomeOf(workload.spec.restart, runEnd);
+    const isFinal = runEnd.exitCode !== undefined && this.#runsOnce(workload);
+    const outcome = outcomeOf(isFinal ? { mode: "no" } : workload.spec.restart, runEnd);
     if (!isUnhealthy && outcome !== "completed") workload.crashes++;
     if (outcome !== undefined) {
       this.#context.emit("exited", id, exit);
@@ -131,6 +132,11 @@ export class Supervisor {
     this.#context.emit("exited", id, exit);
     this.#restartIn(workload, delayMs);
     void this.#context.syncRoutes(); // not awaited, because the restart is queued behind this operation
+  }
+
+  /** Reports whether a workload is a replica without a restart policy that is being deployed. It may be a migration, which must not be repeated. */
+  #runsOnce({ id, record: { request: { restart, replica } } }: Workload): boolean {
+    return restart === "" && replica !== undefined && this.#context.options.isRollingOut(id, replica);
   }
 
   /**

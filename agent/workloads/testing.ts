@@ -311,6 +311,7 @@ export async function startManager(
     areNetworksReady: given.areNetworksReady ?? (() => true),
     groupOf: () => undefined,
     isRemoving: () => false,
+    isRollingOut: () => false,
     observe: given.observe ?? (() => {}),
     onChange() {},
     routes: withoutCluster,

@@ -2,7 +2,7 @@ import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@comman
 
 /** The program's commands by heading, in the order of `--help`. */
 const COMMAND_GROUPS = {
-  "Everyday:": "deploy ps logs exec run restart stop start down pull build config apps dashboard",
+  "Everyday:": "up deploy ps logs exec run restart stop start down pull build config apps dashboard",
   "Applications and workloads:":
     "spawn list scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
   "Data:": "volume backup backups restore acknowledge offsite recover secret image login logout",
@@ -24,7 +24,8 @@ const CONNECTION_FLAGS = [
 /** Command lines without the program's name, by command. */
 const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   hypercore: ["up", "logs -f web", "exec db sh", "-p shop ps", "spawn nginx:1 --name web -p 8080:80"],
-  deploy: ["up", "up --pull always web", "deploy -f compose.prod.yaml -p shop --dry-run"],
+  up: ["up", "up --pull always web", "up --build --remove-orphans"],
+  deploy: ["deploy", "deploy -f compose.prod.yaml -p shop --dry-run"],
   ps: ["ps", "ps shop", "ps -A"],
   logs: ["logs -f --tail 10 web", "logs --since 1h shop/db"],
   exec: ["exec db sh", "exec -T db pg_dumpall -U postgres > all.sql", "exec -it shop/web.2 sh"],

@@ -14,7 +14,7 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
     if (names.length > 0) detail(`${text}: ${names.join(", ")}`);
   };
   add(
-    "without a restart policy, a service is restarted if it fails, and completed if it ends with exit code 0",
+    "without a restart policy, a service is restarted if it fails after its deploy, and completed if it ends with exit code 0",
     ({ restart }) => restart === "",
   );
   add(
@@ -34,15 +34,6 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
     "users other than root get the capabilities of cap_add too",
     ({ capAdd }) => capAdd.length > 0,
   );
-  const jobs = services.flatMap(({ service }) => service.dependsOn)
-    .filter(({ condition }) => condition === "completed").map(({ service }) => service);
-  if (jobs.length > 0) {
-    detail(
-      `a completed service runs again only when it changes, or with "hypercore restart": ${
-        [...new Set(jobs)].join(", ")
-      }`,
-    );
-  }
   detail(
     "unlike in Docker, by default setuid programs such as sudo have no effect, root lacks MKNOD, AUDIT_WRITE and SETFCAP, " +
       "processes are limited to a share of the node's, and anonymous volumes are used again after down",

@@ -58,10 +58,10 @@ export const ROOT_KEYS = [
 export async function readApplication(input: ComposeInput): Promise<ComposeApplication> {
   const { model, name, isNamedByFiles, variables, notes, reaches, files, folder } = readModel(input);
   const contents = new Contents(name);
-  const profiles = input.profiles.length > 0
-    ? input.profiles
-    : (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
-  const active = activeServices(model, [...profiles, ...profilesOf(model, input.services ?? [])]);
+  const active = activeServices(model, [
+    ...activeProfiles(input, variables),
+    ...profilesOf(model, input.services ?? []),
+  ]);
   const sections = active.map(([, section]) => section);
   const project: Project = {
     name,
@@ -87,7 +87,11 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     services.push({ key, section, service });
     const build = entryOf(section, "build");
     if (build !== undefined) {
-      builds.push(buildOf(build, { image: builtImage(name, service.name), project }));
+      const policy = entryOf(section, "pull_policy");
+      builds.push({
+        ...buildOf(build, { image: builtImage(name, service.name), project }),
+        ...policy !== undefined && plain(policy) === "build" && { isAlwaysBuilt: true },
+      });
     }
   }
   useBuiltImages(services, name);
@@ -121,6 +125,8 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
         services: services.map(({ service }) => service),
       }),
     }),
+    inactiveServices: inactive.map(([key]) => serviceNameOf(key)),
+    orphans: orphanSetting(variables),
     notes: notes.all,
     localMounts: project.localMounts,
     excludedFolders: services.flatMap(({ service }) => service.excludedFolders),
@@ -139,7 +145,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
 
 /** Reads only the names in the Compose files, of all profiles. Throws like {@linkcode readApplication}. */
 export function readOutline(input: ComposeInput): ProjectOutline {
-  const { model, name, isNamedByFiles, reaches } = readModel(input);
+  const { model, name, isNamedByFiles, reaches, variables } = readModel(input);
   const sections = [...entriesOf(entryOf(model, "services"))];
   const services = new Map<string, string>();
   for (const [key, section] of sections) {
@@ -153,6 +159,10 @@ export function readOutline(input: ComposeInput): ProjectOutline {
     name,
     services,
     keys: new Map(sections.map(([key]) => [serviceNameOf(key), key])),
+    activeServices: sections.filter(([, section]) => isActive(section, activeProfiles(input, variables))).map(
+      ([key]) => serviceNameOf(key),
+    ),
+    orphans: orphanSetting(variables),
     folder: reaches.folder,
     namingFolder: isNamedByFiles ? reaches.folder : undefined,
   };
@@ -207,16 +217,29 @@ function parsedName(text: string): string {
 /** Returns the services without profiles, and those with an active profile. */
 function activeServices(model: Mapping, profiles: readonly string[]): [string, Value][] {
   const services = entryOf(model, "services");
-  const active = [...entriesOf(services)].filter(([, section]) => {
-    const value = entryOf(section, "profiles");
-    const own = value === undefined ? [] : textsOf(value);
-    return own.length === 0 || profiles.includes("*") || own.some((profile) => profiles.includes(profile));
-  });
+  const active = [...entriesOf(services)].filter(([, section]) => isActive(section, profiles));
   if (active.length === 0) {
     throw invalid(services ?? model, "there is no service, or none whose profile is active");
   }
   if (active.length > MAX_SERVICES) throw invalid(services!, `there are more than ${MAX_SERVICES} services`);
   return active.map(([key, section]) => [key, withoutEmptyTexts(section)]);
+}
+
+function isActive(section: Value, profiles: readonly string[]): boolean {
+  const value = entryOf(section, "profiles");
+  const own = value === undefined ? [] : textsOf(value);
+  return own.length === 0 || profiles.includes("*") || own.some((profile) => profiles.includes(profile));
+}
+
+function activeProfiles({ profiles }: ComposeInput, variables: Project["variables"]): readonly string[] {
+  if (profiles.length > 0) return profiles;
+  return (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
+}
+
+function orphanSetting(variables: Project["variables"]): ComposeApplication["orphans"] {
+  const isSet = (name: `COMPOSE_${string}`) => /^(1|t|true|y)$/i.test(variables.setting(name) ?? "");
+  if (isSet("COMPOSE_IGNORE_ORPHANS")) return "ignore";
+  if (isSet("COMPOSE_REMOVE_ORPHANS")) return "remove";
 }
 
 /** Keys of a service for which Docker Compose takes an empty text, such as that of `${PLATFORM:-}`, as not given. */

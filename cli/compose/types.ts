@@ -39,6 +39,10 @@ export interface FolderInPlace {
 /** An application read from Compose files, with the volumes and images that must be created before its deployment. */
 export interface ComposeApplication {
   application: Application;
+  /** Names of the services whose profiles are not active. */
+  inactiveServices: readonly string[];
+  /** What COMPOSE_REMOVE_ORPHANS and COMPOSE_IGNORE_ORPHANS ask for. */
+  orphans?: "remove" | "ignore";
   /** Notes for the user about differences from Docker Compose, in the order of the files. */
   notes: readonly Note[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
@@ -127,6 +131,8 @@ export interface ImageBuild {
   image: string;
   /** Arguments of `docker build`. The last one is the context: an absolute path or a URL. */
   arguments: readonly string[];
+  /** Set by `pull_policy: build`. */
+  isAlwaysBuilt?: true;
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
 }
@@ -139,6 +145,10 @@ export interface ProjectOutline {
   services: ReadonlyMap<string, string>;
   /** Keys of its services in the files, by their names in the cluster. */
   keys?: ReadonlyMap<string, string>;
+  /** Names in the cluster of those whose profiles are active; absent without files. */
+  activeServices?: readonly string[];
+  /** As in {@linkcode ComposeApplication}. */
+  orphans?: ComposeApplication["orphans"];
   /** Real path of its folder; absent without files. */
   folder?: string;
   /** The same, if its files have chosen the application's name. */

@@ -48,7 +48,7 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
     await write(compose(2));
     await ok("up --no-deps web tool");
     await settled("db:1 tool:1 web:2");
-    await ok("up");
+    await ok("deploy");
     await until("the old replicas are gone", async () => JSON.parse(await ok("ps -a --json")).length === 2);
   });
   await t.step("stop and start keep the replicas, and follow depends_on", async () => {

@@ -9,6 +9,7 @@ import {
   type Content,
   type GetFoldersResponse,
   GetFoldersResponseSchema,
+  type Merge,
   type Plan,
   PlanSchema,
   type Service,
@@ -58,6 +59,7 @@ import type { AppsView } from "./core/apps_core.ts";
 import { isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "./core/limits.ts";
+import { mergeServices, orphanProblem, runningServices, runsOnce, sideJobs } from "./core/merge.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import {
   changesTemplate,
@@ -71,7 +73,7 @@ import { isSameBackups, joinProblem, withBackups } from "./core/service_groups.t
 import { mirroredProject } from "./core/covered_failover.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
-import { isSuspended, observe } from "./core/troubles.ts";
+import { isSuspended, meets, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
 import { updatedImages, withPresentImages } from "./core/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
@@ -145,7 +147,7 @@ export interface Change {
  * Input for the next revision of an application: its services and file contents, the cause of the change, and which replicas can be
  * reused.
  */
-interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "keepsDependents"> {
+interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "isRerun"> {
   services: readonly Service[];
   contents?: readonly Content[];
   /** A new project, or the value of `AppRevision.project`. By default it stays. */
@@ -167,11 +169,17 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
-  /** Reports whether a service is to run. If it was stopped on a node that is lost, it then gets new replicas. */
+  /** Reports whether a service is to run. If it has failed, or was stopped on a node that is lost, it then gets new replicas. */
   isStarted?: (service: string) => boolean;
+  /** See `AppRevision.optional_services`. */
+  optionalServices?: string[];
+  warnings?: string[];
   /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
   followsNodes?: boolean;
 }
+
+/** The services after a deployment, and what it does with each. */
+type Selection = Omit<Next, "cause"> & Required<Pick<Next, "isChosen">>;
 
 /** An application before a change. */
 interface Current {
@@ -225,33 +233,86 @@ export class AppChanges {
     if (options.takeOver !== undefined) {
       checkTakeOver(application, { ...options, takeOver: options.takeOver, action });
     }
-    const isChosen = (service: string) => only.length === 0 || only.includes(service);
     return await this.#change(name, { action, ...options }, (current) => {
       const folders = new AppFolders(this.#options).ofNodes(name);
       this.#projects.requireHome(application, { ...options, folders, action, only, isJob: false });
-      const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
-      const all = [...others, ...services.filter(({ name }) => isChosen(name))];
-      if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
+      const { merge } = application;
+      const selection = merge === undefined || options.takeOver !== undefined
+        ? replaced(services, { current, only })
+        : this.#merged(services, { name, current, only, merge, action });
+      const { services: all, isChosen } = selection;
+      if (only.length > 0 || current !== undefined) {
+        checkApplication({ name, services: [...all], contents: [] }, action);
+      }
       const remembered = new AppCopies(name, this.#options).remembered(
         baseOf(current),
         undeclaredOf(services),
       );
       return {
-        services: all,
+        ...selection,
         contents,
         deployed: application,
         project: application.project ?? "",
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
-        isChosen,
         backup,
         copies: copies || remembered,
-        cause: ["deploy", ...only].join(" "),
+        cause: [merge === undefined ? "deploy" : "up", ...only].join(" "),
         policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
         isRenewed: (service) => recreated.includes(service),
-        isStarted: isChosen,
       };
     });
+  }
+
+  /** Selects the services of `up`. Throws `precondition` if an orphan is in the way. */
+  #merged(
+    declared: readonly Service[],
+    { name, current, only, merge, action }: {
+      name: string;
+      current?: Current;
+      only: readonly string[];
+      merge: Merge;
+      action: string;
+    },
+  ): Selection {
+    const chosen = only.length > 0 ? only : declared.map(({ name }) => name);
+    const { deployed, running, isRerun } = this.#activity(name, { current, chosen });
+    const merged = mergeServices(declared, { deployed, chosen, merge });
+    const { services, updated, orphans } = merged;
+    const enabled = deployed.filter(({ isDisabled }) => !isDisabled).map(({ name }) => name);
+    const problem = orphanProblem(merged, { application: name, deployed: enabled, running });
+    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    const warning = `these files lack ${
+      orphans.join(", ")
+    }; such services stay until you add --remove-orphans`;
+    return {
+      services,
+      isChosen: (service) => updated.includes(service),
+      isStarted: (service) => chosen.includes(service),
+      isRerun,
+      optionalServices: [
+        ...enabled.filter((service) => !chosen.includes(service) && !running.includes(service)),
+        ...sideJobs(services, { chosen, running }),
+      ],
+      warnings: orphans.length === 0 || merge.ignoresOrphans ? [] : [warning],
+    };
+  }
+
+  /** Returns the services that exist, the names of those that run, and a test for the completed replicas of the `chosen` ones. */
+  #activity(name: string, { current, chosen }: { current?: Current; chosen: readonly string[] }) {
+    const observed = observe(this.#options.core.replicas(name), current?.rollout);
+    const survivors = current?.survivors.filter(({ replicaIds }) =>
+      replicaIds.some((id) => observed.instances.get(id)?.workload.status === "running")
+    );
+    const releases = current?.bases.at(0)?.services ?? survivors ?? [];
+    const ids = releases.filter(({ service }) => chosen.includes(service!.name)).flatMap(({ replicaIds }) =>
+      replicaIds
+    );
+    return {
+      deployed: releases.map(({ service }) => service!),
+      running: runningServices(releases, observed),
+      isRerun: (id: string) => ids.includes(id) && meets(id, { ...observed, condition: "completed" }),
+    };
   }
 
   /** Returns the copies and backups that the next deployment of an application has if it gives none. */
@@ -377,25 +438,39 @@ export class AppChanges {
 
   /** Runs the replicas with these ids again, which have completed or failed: in new containers of the same images. */
   async rerun(name: string, ids: readonly string[], options: ChangeOptions = {}): Promise<Change> {
-    return await this.#change(name, { action: `restart "${name}"`, ...options }, (current) => ({
-      services: servicesOf(required(current, name)),
-      cause: "restart",
-      isUsable: (id) => !ids.includes(id),
-      keepsDependents: true,
-    }));
+    return await this.#change(name, { action: `restart "${name}"`, ...options }, (current) => {
+      const releases = baseOf(required(current, name))!.services;
+      const others = releases.filter(({ replicaIds }) => !replicaIds.some((id) => ids.includes(id)));
+      const { running } = this.#activity(name, { current, chosen: [] });
+      return {
+        services: servicesOf(current!),
+        cause: "restart",
+        isRerun: (id) => ids.includes(id),
+        isStarted: () => false,
+        optionalServices: others.map(({ service }) => service!.name)
+          .filter((service) => !running.includes(service)),
+      };
+    });
   }
 
-  /** Replaces the replicas that cannot start again: failed ones, and stopped ones of lost nodes. `only` is empty for all services. */
-  async revive(name: string, only: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+  /** Replaces the replicas that cannot start again: failed ones, stopped ones of lost nodes, and with `reruns` completed ones. `only` is empty for all services. */
+  async revive(
+    name: string,
+    only: readonly string[],
+    options: ChangeOptions & { reruns?: boolean } = {},
+  ): Promise<Change> {
     const action = `start "${name}"`;
     return await this.#change(name, { action, ...options }, (current) => {
       const services = servicesOf(required(current, name));
       for (const service of only) findService(services, service, action);
-      const needed = withDependencies(services, only);
+      const chosen = only.length > 0 ? withDependencies(services, only) : services.map(({ name }) => name);
+      const { running, isRerun } = this.#activity(name, { current, chosen });
       return {
         services,
         cause: "start",
-        isStarted: (service) => only.length === 0 || needed.includes(service),
+        isStarted: (service) => chosen.includes(service),
+        isRerun: options.reruns ? isRerun : undefined,
+        optionalServices: sideJobs(services, { chosen, running }),
       };
     });
   }
@@ -553,6 +628,7 @@ export class AppChanges {
         before: baseOf(current),
         given: wanted.copies,
       });
+      plan.warnings.push(...asked.warnings ?? []);
       plan.details.push(...copies.details);
       plan.warnings.push(...dataWarnings, ...images.warnings, ...copies.warnings);
       plan.lastingWarnings.push(...dataWarnings, ...copies.lastingWarnings);
@@ -703,7 +779,7 @@ export class AppChanges {
     { by, client, isDryRun, takeOver }: ChangeOptions,
   ) {
     const { store, core, newId, nowMs } = this.#options;
-    const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
+    const { current, cause, isRenewed, followsNodes, isRerun, inherited } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
       { services: next.services, contents: next.contents ?? [] },
@@ -727,12 +803,15 @@ export class AppChanges {
     const observed = observe(core.replicas(name), current?.rollout);
     for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
       const isLost = isSuspended(id, observed) && !observed.instances.get(id)?.isLive;
-      if (isLost && next.isStarted?.(release.service!.name)) ended.add(id);
+      const isStarted = next.isStarted?.(release.service!.name);
+      if (isLost && isStarted) ended.add(id);
+      const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));
+      if (staysFailed && current?.rollout?.servingIds.includes(id)) ended.delete(id);
     }
     const releases = releasesOf(services, {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
-      keepsDependents,
+      isRerun,
       keepsOutdated: (service) => next.sources === undefined || next.isChosen?.(service) === false,
       isUsable: (id) =>
         (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
@@ -752,7 +831,8 @@ export class AppChanges {
     const isCurrent = current !== undefined && bases[0] === current.revision &&
       isSameBackups(current.revision, { services, backup }) &&
       isSameCopies(current.revision, { services, copies });
-    if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
+    const changes = changesBetween(current?.revision.services ?? [], releases);
+    if (isCurrent && isNoChange(changes)) {
       return { revision: current.revision, key: current.key, contents, project, isNew: false };
     }
     const number = numberOf(current?.key ?? "") + 1;
@@ -767,6 +847,8 @@ export class AppChanges {
       contentKey,
       project: project ? `content/${name}/${project.digest}` : earlierProject,
       followsNodes,
+      optionalServices: next.optionalServices,
+      isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",
@@ -837,6 +919,20 @@ export class AppChanges {
       : "no earlier revision with other settings has received requests";
     throw refusal(action, "precondition", reason);
   }
+}
+
+/** Selects the services of `deploy`: the declared ones, or `only` some of them beside all others that exist. */
+function replaced(
+  declared: readonly Service[],
+  { current, only }: { current?: Current; only: readonly string[] },
+): Selection {
+  const isChosen = (service: string) => only.length === 0 || only.includes(service);
+  const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
+  return {
+    services: [...others, ...declared.filter(({ name }) => isChosen(name))],
+    isChosen,
+    isStarted: isChosen,
+  };
 }
 
 /** Returns the pull policy for a command that asks for the newest image. */

@@ -6,7 +6,7 @@ import {
 import type { Application, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
-import { CLIENT, clientName, scopeOf } from "../../rpc/principal.ts";
+import { CLIENT, clientName, isAdmin, scopeOf } from "../../rpc/principal.ts";
 import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -18,10 +18,17 @@ import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
+import type { ImageChoice } from "./image_choice.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { OriginCopies } from "./origins/origin_copies.ts";
 import type { Restarts } from "./restarts.ts";
-import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
+import {
+  type Following,
+  followRemoval,
+  followRollout,
+  type RolloutMessage,
+  type RolloutSources,
+} from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
 import type { Suspensions } from "./suspensions.ts";
 
@@ -44,6 +51,7 @@ export interface AppServiceOptions {
   homes: AppHomes;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite">;
   imageUpdates: Pick<ImageUpdates, "pull">;
+  imageChoice: Pick<ImageChoice, "builds">;
   rollouts: RolloutSources;
   suspensions: Suspensions;
   restarts: Restarts;
@@ -58,10 +66,19 @@ export interface AppServiceOptions {
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
   const { changes, adoption, states, homes, backups, rollouts, suspensions, jobs } = options;
-  const follow = (name: string, change: Change, context: HandlerContext, named?: readonly string[]) => {
-    const services = servicesToStart(change.plan, named);
-    const starts = suspensions.start(name, { ...optionsOf(context), revision: change.revision, services });
-    return followRollout(name, change, { sources: rollouts, starts, signal: context.signal });
+  const follow = (
+    name: string,
+    change: Change,
+    context: HandlerContext,
+    { named, merge }: Pick<Following, "named" | "merge"> = {},
+  ) => {
+    const starts = suspensions.start(name, {
+      ...optionsOf(context),
+      revision: change.revision,
+      services: servicesToStart(change.plan, named),
+      skipsDependencies: merge !== undefined,
+    });
+    return followRollout(name, change, { sources: rollouts, starts, named, merge, signal: context.signal });
   };
   return {
     async *deploy(
@@ -101,8 +118,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         await convertEarly(change.conversions, { ...options.copies, signal: context.signal });
         if (!isDryRun) change = await changes.deploy(application, asked);
       }
+      const { name, merge } = application;
+      const named = services.length > 0 ? services : application.services.map(({ name }) => name);
       if (isDryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
-      else yield* follow(application.name, { ...change, protectionsBefore }, context, services);
+      else yield* follow(name, { ...change, protectionsBefore }, context, { named, merge });
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
     async getFolders({ application }, context) {
@@ -153,13 +172,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     stop: ({ application, services, graceMs }, context) =>
       suspensions.stop(application, { ...optionsOf(context), services, graceMs }),
-    async *start({ application, services }, context) {
-      yield* follow(
-        application,
-        await changes.revive(application, services, optionsOf(context)),
-        context,
-        services,
-      );
+    async *start({ application, services, reruns }, context) {
+      const change = await changes.revive(application, services, { ...optionsOf(context), reruns });
+      yield* follow(application, change, context, { named: services });
     },
     run({ application, temporary, detached }, context) {
       if (application === undefined) throw new RuntimeError("invalid", "Cannot run: there is no application");
@@ -183,6 +198,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       });
       await jobs.removeAll(application, optionsOf(context));
       yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+    },
+    listBuilds({ application }, context) {
+      const deployed = rollouts.store.releases(application).map(({ service }) => service!);
+      return { digests: options.imageChoice.builds(application, { deployed, isAdmin: isAdmin(context) }) };
     },
     pull(request, context) {
       checkAppName(request.application, `pull for "${request.application.slice(0, 64)}"`);

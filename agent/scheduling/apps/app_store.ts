@@ -190,6 +190,14 @@ export class AppStore
     return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
   }
 
+  /** Reports whether the rollout that has started a replica still waits for it. The replica can arrive before the rollout's record. */
+  isRollingOut(id: string, { application, revision }: { application: string; revision: string }): boolean {
+    const rollout = this.rollout(application)?.value;
+    if (rollout === undefined) return true;
+    if (rollout.servingIds.includes(id) || rollout.addedIds.includes(id)) return false;
+    return rollout.phase === "rolling" || numberOf(rollout.revision) < numberOf(revision);
+  }
+
   /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
   groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
     const group = this.#groupsOf(application).find(({ services }) =>
@@ -623,7 +631,7 @@ export class AppStore
     if (known !== undefined) return known;
     const revision = this.#revisions.get(record) ?? this.#read(record);
     if (revision === undefined) return undefined;
-    const { contentKey, followsNodes } = revision;
+    const { contentKey, followsNodes, isRepetition } = revision;
     const summary = {
       key: record.key.slice(record.key.lastIndexOf("/") + 1),
       bytes: record.value!.length,
@@ -637,7 +645,7 @@ export class AppStore
         }));
         return [{ service: service!.name, imageRef, imageDigest }, ...mounted];
       }),
-      followsNodes,
+      isIncidental: followsNodes || isRepetition,
       lineage: contentKey.toHex(),
     };
     this.#summaries.set(record, summary);

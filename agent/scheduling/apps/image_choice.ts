@@ -19,7 +19,7 @@ import type { ImageVersionRecords } from "./image_version_records.ts";
 export interface ImageChoiceOptions {
   versions: ImageVersionRecords;
   images: Pick<Images, "resolve" | "names">;
-  imageRecords: Pick<ImageRecords, "get" | "resolve">;
+  imageRecords: Pick<ImageRecords, "get" | "resolve" | "list">;
   nowMs: () => number;
 }
 
@@ -113,6 +113,27 @@ export class ImageChoice {
   async keep(application: string, services: readonly Service[]): Promise<void> {
     const { versions } = this.#options;
     await versions.put(application, servingVersions(versions.list(application), services));
+  }
+
+  /**
+   * Returns `ListBuildsResponse.digests`. A `deployed` image counts too, because it can outlive its name. An administrator gets no new
+   * build of a lesser token, which would run with privileges that the token lacks.
+   */
+  builds(
+    application: string,
+    { deployed, isAdmin }: { deployed: readonly Service[]; isAdmin: boolean },
+  ): Record<string, string> {
+    const digests = new Map(deployed.map(({ template }) => [template!.imageRef, template!.imageDigest]));
+    for (const { name, digest, isSuspended, isFromAdmin } of this.#options.imageRecords.list()) {
+      const image = name.replace(/:latest$/, "");
+      const isTrusted = !isSuspended && (isFromAdmin || !isAdmin || digests.get(image) === digest);
+      digests.set(image, isTrusted ? digest : "");
+    }
+    return Object.fromEntries(
+      digests.entries().filter(([image, digest]) =>
+        digest !== "" && ownerOfImage(parseReference(image)) === application
+      ),
+    );
   }
 
   /** Asks the registries once about each tag of these services. Returns the digests and the reasons of failures, by tag. */

@@ -15,6 +15,8 @@ import {
   GetFoldersRequestSchema,
   GetProtectionRequestSchema,
   ListAppsRequestSchema,
+  ListBuildsRequestSchema,
+  MergeSchema,
   RemoveAppRequestSchema,
   RestartAppRequestSchema,
   RollbackRequestSchema,
@@ -269,6 +271,7 @@ export function openApps(options: AppsOptions): Apps {
     states: appStates,
     homes,
     imageUpdates,
+    imageChoice,
     backups: new AppBackups({
       nodeId,
       recordSync,
@@ -362,6 +365,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
+      listBuilds: { role: "operate", scope: "request" },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
@@ -395,6 +399,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         takeOver: "refused",
       }),
       rules(ApplicationSchema, {
+        merge: "nested",
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents sources project"),
         ...all("refused", "folders home trustsTokens"),
@@ -421,7 +426,15 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "service furtherServices graceMs"),
       }),
       rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
-      rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
+      rules(StartAppRequestSchema, { application: ownApplication, ...all("free", "services reruns") }),
+      rules(ListBuildsRequestSchema, { application: ownApplication }),
+      rules(
+        MergeSchema,
+        all(
+          "free",
+          "inactiveServices removesOrphans ignoresOrphans keepsExisting requiresHealth waitSeconds",
+        ),
+      ),
       rules(RunServiceRequestSchema, { application: "nested", temporary: "free", detached: "free" }),
       rules(RemoveAppRequestSchema, {
         application: ownApplication,

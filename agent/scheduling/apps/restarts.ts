@@ -20,7 +20,7 @@ const POLL_MS = 250;
 
 export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
-  suspensions: Pick<Suspensions, "control" | "start">;
+  suspensions: Pick<Suspensions, "control">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "declaredBy">;
@@ -122,16 +122,15 @@ export class Restarts {
 
   /** Returns the problem if the rollout of the new containers fails. */
   async *#rerun(ids: readonly string[], run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
-    const { changes, suspensions } = this.#options;
+    const { changes } = this.#options;
     const { application, by, client, signal } = run;
-    const services = this.#serving(run).filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
-      .map(({ service }) => service!.name);
-    // An earlier rollout has replaced all failed replicas.
-    if (services.length === 0) return undefined;
+    // Another command may have replaced them meanwhile.
+    if (!this.#serving(run).some(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))) {
+      return undefined;
+    }
     const change = await changes.rerun(application, ids, { by, client, signal });
-    const starts = suspensions.start(application, { by, signal, revision: change.revision, services });
     for await (
-      const { event } of followRollout(application, change, { sources: this.#options, starts, signal })
+      const { event } of followRollout(application, change, { sources: this.#options, signal })
     ) {
       if (event?.case === "step") yield { event };
       if (event?.case === "outcome") return event.value.problem || undefined;

@@ -1,9 +1,11 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import {
+  type Merge,
   type RolloutEventSchema,
   RolloutOutcomeSchema,
   RolloutStepSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
@@ -41,19 +43,28 @@ export interface RolloutSources {
   protections: Pick<RouteProtections, "wanted" | "confirm">;
 }
 
+/** What a client waits for. */
+export interface Following {
+  sources: RolloutSources;
+  /** Starts the stopped replicas that the change needs. */
+  starts?: AsyncIterable<RolloutMessage>;
+  /** The services that the client has asked to run; empty for all. */
+  named?: readonly string[];
+  merge?: Merge;
+  signal: AbortSignal;
+}
+
 /**
  * Yields the plan of a change, the progress of its rollout, and the outcome. Aborting the signal ends the stream, but not the
- * rollout. `starts` starts the stopped replicas that the change needs.
+ * rollout. Throws `precondition` after `Merge.wait_seconds`.
  */
 export async function* followRollout(
   name: string,
   { plan, revision, protectionsBefore: before }: Change,
-  { sources, starts, signal }: {
-    sources: RolloutSources;
-    starts?: AsyncIterable<RolloutMessage>;
-    signal: AbortSignal;
-  },
+  following: Following,
 ): AsyncGenerator<RolloutMessage> {
+  const { sources, starts, signal } = following;
+  const checkPatience = patienceFor(name, { ...following, revision });
   const { store, watcher, protections } = sources;
   yield { event: { case: "plan", value: plan } };
   yield* starts ?? [];
@@ -64,7 +75,7 @@ export async function* followRollout(
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
       const result = end.problem === undefined
-        ? await settle(name, { plan, revision }, { sources, signal })
+        ? await settle(name, { plan, revision }, { ...following, checkPatience })
         : { ...end, problem: end.problem + keptText(name, sources) };
       // The client may connect at once, and the rules of published ports take a moment.
       await sources.manager.syncRoutes();
@@ -74,19 +85,51 @@ export async function* followRollout(
       }
       return yield { event: { case: "outcome", value: outcome } };
     }
+    checkPatience();
     await changed;
     signal.throwIfAborted();
   }
 }
 
+/** Returns a function that throws once the replicas of a revision have had `Merge.wait_seconds` to get ready. It counts the time between its calls. */
+function patienceFor(
+  name: string,
+  { sources: { core, store }, merge, revision }: Following & { revision: string },
+): () => void {
+  let waitedMs = 0;
+  let sinceMs: number | undefined;
+  return () => {
+    if (!merge?.waitSeconds) return;
+    const nowMs = performance.now();
+    waitedMs += nowMs - (sinceMs ?? nowMs);
+    if (waitedMs >= merge.waitSeconds * 1_000) {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot deploy "${name}": it is not ready after ${merge.waitSeconds} s`,
+      );
+    }
+    // Until a new replica runs, the time goes into downloads and the stops of old ones.
+    const hasBegun = outcomeOf(name, revision, store) !== undefined ||
+      core.replicas(name).some(({ workload: { status, health, sourceRequest } }) =>
+        sourceRequest?.replica?.revision === revision && ["running", "backing-off"].includes(status) &&
+        health !== "healthy"
+      );
+    const isPulling = core.replicas(name).some(({ workload }) => workload.status === "starting");
+    sinceMs = hasBegun && !isPulling ? nowMs : undefined;
+  };
+}
+
 /**
  * Waits until the replicas that a successful rollout has scaled away have stopped, and returns how the application runs then. If there
- * was nothing to change, a service that is down is a problem.
+ * was nothing to change, a named service that is down is a problem. After a merge, also waits for the removed orphans, and for the health
+ * checks of replicas that were stopped.
  */
 async function settle(
   name: string,
   { plan, revision }: Change,
-  { sources: { store, core, watcher, urls }, signal }: { sources: RolloutSources; signal: AbortSignal },
+  { sources: { store, core, watcher, urls }, named = [], merge, checkPatience, signal }: Following & {
+    checkPatience(): void;
+  },
 ): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
   const services = store.revision(name, revision)?.services ?? [];
   const slots = new Set(
@@ -95,21 +138,29 @@ async function settle(
   const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedInstance) => {
     const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
     return isLive && !slots.has(`${service} ${slot}`) &&
-      services.some((each) => each.service!.name === service);
+      (merge !== undefined || services.some((each) => each.service!.name === service));
   };
+  const own = services.filter(({ service }) => named.length === 0 || named.includes(service!.name));
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
     const observed = observe(core.replicas(name), store.rollout(name)?.value);
     const { instances } = observed;
-    const troubles = troublesOf(services, observed);
-    const texts = troubles.map(({ text }) => text);
-    const isDown = isNoChange(plan.changes) && troubles.some(({ isTotal }) => isTotal);
-    if (!isDown && !instances.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
-    const isStarting = desiredReplicas({ services }).map(({ id }) => instances.get(id)?.workload)
+    const texts = troublesOf(services, observed).map(({ text }) => text);
+    const troubles = troublesOf(own, observed);
+    const isDown = troubles.some(({ isTotal }) => isTotal);
+    const isProblem = merge?.requiresHealth ? troubles.length > 0 : isDown && isNoChange(plan.changes);
+    const isStarting = desiredReplicas({ services: own }).map(({ id }) => instances.get(id)?.workload)
       .some((state) => state === undefined || state.status === "starting" || state.health === "starting");
-    if (isDown && performance.now() - beganMs >= (isStarting ? START_MS : RECOVERY_MS)) {
-      return { problem: `there is nothing to change, but ${texts.join("; ")}` };
-    }
+    const startMs = Math.max(START_MS, (merge?.waitSeconds ?? 0) * 1_000);
+    const isPatient = performance.now() - beganMs < (isStarting ? startMs : RECOVERY_MS);
+    if (isPatient && (isProblem || (merge !== undefined && isDown && isStarting))) checkPatience();
+    else if (isProblem) {
+      return {
+        problem: `${isNoChange(plan.changes) ? "there is nothing to change" : "it is rolled out"}, but ${
+          texts.join("; ")
+        }`,
+      };
+    } else if (!instances.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
     await watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }

@@ -81,11 +81,15 @@ export class Suspensions {
    */
   async *start(
     name: string,
-    { revision, services, ...call }: Call & { revision: string; services: readonly string[] },
+    { revision, services, skipsDependencies, ...call }: Call & {
+      revision: string;
+      services: readonly string[];
+      skipsDependencies?: boolean;
+    },
   ): AsyncGenerator<RolloutMessage> {
     const releases = this.#options.store.revision(name, revision)?.services ?? [];
     const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service!);
-    const wanted = withDependencies(active, services);
+    const wanted = skipsDependencies ? services : withDependencies(active, services);
     for (const stage of inStages(active.filter(({ name }) => wanted.includes(name)))) {
       const { instances } = this.#observe(name);
       const stoppedOf = ({ replicaIds }: ServiceRelease) =>
@@ -96,6 +100,7 @@ export class Suspensions {
         stage.includes(release.service!) && stoppedOf(release).length > 0
       );
       for (const dependency of due.flatMap(({ service }) => service!.dependsOn)) {
+        if (!wanted.includes(dependency.service)) continue;
         if (!await this.#awaitDependency(name, { ...call, revision, dependency })) return;
       }
       yield* await Promise.all(

@@ -3,7 +3,7 @@ import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { callName } from "../../rpc/access.ts";
 import { type Audit, NAMED, NOBODY } from "../../rpc/audit_entry.ts";
-import { CLIENT, scopeOf, slotHolder } from "../../rpc/principal.ts";
+import { CLIENT, isAdmin, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { imageMessage, pullProgress } from "../../workloads/convert.ts";
@@ -65,7 +65,10 @@ export function imageService(
         signal,
         onName: (image: { name: string; digest: string }) => recordName(image, context),
       };
-      const loaded = await (scope ? scoped.load(data, { ...options, scope }) : images.load(data, options));
+      const loaded =
+        await (scope
+          ? scoped.load(data, { ...options, scope })
+          : images.load(data, { ...options, isFromAdmin: isAdmin(context) }));
       return { images: loaded.map(imageMessage) };
     },
     async findBlobs({ digests }, context) {

@@ -52,12 +52,15 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
     }
   }
 
-  async load(archive: AsyncIterable<Uint8Array>, options: Parameters<Images["load"]>[1]): Promise<Image[]> {
+  async load(
+    archive: AsyncIterable<Uint8Array>,
+    { isFromAdmin, ...options }: Parameters<Images["load"]>[1] & { isFromAdmin?: boolean },
+  ): Promise<Image[]> {
     const { images, imageRecords, node } = this.#options;
     const loaded = await images.load(archive, options);
     for (const { name, digest } of loaded) {
       if (name.includes("@")) continue; // a name with a digest needs no record
-      await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name });
+      await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name, isFromAdmin });
     }
     return loaded;
   }

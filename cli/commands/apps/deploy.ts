@@ -55,10 +55,11 @@ import { ask } from "./question.ts";
 import { readProject } from "./read_project.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
+import { projectForUp } from "./up.ts";
 import { showProgress } from "../../client/operations.ts";
 
 /**
- * Runs `hypercore deploy [SERVICE…]`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
+ * Runs `hypercore deploy [SERVICE…]` and `up`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
  * and creates the volumes that they require, then calls `AppService.Deploy` and follows the rollout.
  */
 export async function deploy(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
@@ -69,7 +70,8 @@ export async function deploy(given: readonly string[], options: DeployOptions, i
   const needed = options.deps === false ? named : withDependencies(project.application.services, named);
   const services = given.length === 0 ? [] : needed;
   const run = options.printRequest ? (await import("./print_request.ts")).printRequest : deployProject;
-  return await run(project, { ...options, services, recreated: options.forceRecreate ? named : [] }, io);
+  const wanted = options.isUp ? await projectForUp(project, { options, io }) : project;
+  return await run(wanted, { ...options, services, recreated: options.forceRecreate ? named : [] }, io);
 }
 
 /** Deploys a project that was read. `services` and `recreated` are as in `DeployRequest`. */

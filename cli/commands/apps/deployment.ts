@@ -13,6 +13,15 @@ import type { Paragraph } from "./question.ts";
 
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
+  /** Set by the command `up`, which has the next five flags. */
+  isUp?: true;
+  removeOrphans?: true;
+  recreate?: boolean;
+  /** Numbers of replicas, with the names of their services. */
+  scale?: [string, number][];
+  wait?: true;
+  /** Seconds. */
+  waitTimeout?: number;
   deps?: boolean;
   build?: boolean;
   forceRecreate?: true;

@@ -1,10 +1,11 @@
 /**
- * The commands for applications: `deploy`, `apps`, their changes (changes.ts) and their backups.
+ * The commands for applications: `up`, `deploy`, `apps`, their changes (changes.ts) and their backups.
  * deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
  * The agent performs each rollout; rollout.ts only shows it.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
+import { MAX_APP_REPLICAS } from "../../../agent/scheduling/apps/core/limits.ts";
 import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -21,7 +22,7 @@ import {
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseAppBackup, parseBackupTime } from "../../parse/backup.ts";
-import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
+import { parseImageRef, parseInteger, parseName, serviceNameOf } from "../../parse/values.ts";
 import { mountDataOption } from "../../options/mount_data.ts";
 import { progressOption } from "../../options/display.ts";
 import { onlyFlag } from "../../options/settings.ts";
@@ -30,17 +31,107 @@ import { parseCopies } from "../../parse/mounts.ts";
 
 /** Adds the commands for applications. */
 export function addAppCommands(program: Command, io: Io, finish: Finish): void {
-  composeCommand(program, "deploy").alias("up").description(
-    "create or update an application from its Compose file",
+  deployCommand(program, "up").description(
+    "start or update the services of a Compose file, like docker compose up -d",
   )
+    .addOption(onlyFlag(new Option("--remove-orphans", "remove the services that the files lack")))
+    .addOption(
+      onlyFlag(new Option("--no-recreate", "do not update services that exist").conflicts("forceRecreate")),
+    )
+    .addOption(onlyFlag(collected("--scale <service=count>", "number of replicas of a service", parseScale)))
+    .addOption(onlyFlag(new Option("--wait", "fail if any service has failed or is unhealthy")))
+    .addOption(
+      onlyFlag(
+        parsed(
+          "--wait-timeout <seconds>",
+          "fail if the services are not ready by then",
+          (text) => parseInteger(text, 0, 2 ** 31),
+        ),
+      ),
+    )
+    .addOption(impliedOption("--quiet-pull"))
+    .addOption(impliedOption("--quiet-build"))
+    .addOption(impliedOption("--no-color"))
+    .action(async (services, options) => {
+      const { deploy } = await import("./deploy.ts");
+      finish(await deploy(services, { ...options, isUp: true }, io));
+    });
+  deployCommand(program, "deploy").description(
+    "build the images, and make an application equal to its Compose files",
+  )
+    .addOption(impliedOption("--wait"))
+    .addOption(impliedOption("--remove-orphans"))
+    .action(async (services, options) => {
+      const { deploy } = await import("./deploy.ts");
+      finish(await deploy(services, options, io));
+    });
+  addImageCommands(program, io, finish);
+  addConfigCommand(program, io, finish);
+  clientCommand(program, "apps").alias("ls").addOption(impliedOption("-a, --all")).description(
+    "list applications, or show the state and incidents of one",
+  )
+    .addArgument(argument("[app]", "name of an application", parseName))
+    .addOption(jsonOption())
+    .action(async (app, options) => {
+      const { apps } = await import("./apps.ts");
+      finish(await apps(app, options, io));
+    });
+  clientCommand(program, "checkout").description("write an application's Compose files into a new folder")
+    .addArgument(argument("<app>", "name of an application", parseName))
+    .argument("[folder]", "the folder to create (default: the application's name)")
+    .action(async (app, folder, options) => {
+      const { checkout } = await import("./checkout.ts");
+      finish(await checkout(app, folder, options, io));
+    });
+  clientCommand(program, "rollback").description("return an application to an earlier revision")
+    .addArgument(argument("[app]", "application name (default: the current project)", parseName))
+    .addArgument(
+      argument(
+        "[revision]",
+        "revision number (default: the previous revision)",
+        (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
+      ),
+    )
+    .addOption(mountDataOption())
+    .addOption(verboseOption())
+    .addOption(jsonOption())
+    .action(async (app, revision, options) => {
+      const { rollback } = await import("./changes.ts");
+      finish(await rollback(app, revision, options, io));
+    });
+  clientCommand(program, "scale").description("change the number of replicas of services")
+    .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
+    .addOption(impliedOption("--no-deps"))
+    .addOption(verboseOption())
+    .addOption(jsonOption())
+    .action(async (services, options) => {
+      const { scale } = await import("./changes.ts");
+      finish(await scale(services, options, io));
+    });
+  workloadCommand(program, "update").description(
+    "change the image of a workload or service, by a rollout",
+  )
+    .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
+    .addOption(verboseOption())
+    .addOption(jsonOption())
+    .action(async (id, options) => {
+      const { update } = await import("./changes.ts");
+      finish(await update(id ?? options.id, options, io));
+    });
+  addBackupCommands(program, io, finish);
+}
+
+/** Adds a command with the flags that `up` and `deploy` share. */
+function deployCommand(program: Command, name: "up" | "deploy") {
+  return composeCommand(program, name)
     .argument("[services...]", "deploy only these services and their dependencies")
     .option("--no-deps", "do not deploy the dependencies of the named services")
     .addOption(onlyFlag(new Option("--force-recreate", "replace the replicas even if nothing has changed")))
     .addOption(impliedOption("-d, --detach"))
-    .addOption(impliedOption("--build"))
-    .option("--no-build", "build no images; services keep those that they have")
-    .addOption(impliedOption("--wait"))
-    .addOption(impliedOption("--remove-orphans"))
+    .addOption(
+      onlyFlag(new Option("--build", "also build the images that exist already").hideHelp(name === "deploy")),
+    )
+    .option("--no-build", "build no images")
     .addOption(
       onlyFlag(parsed(
         "--backup <every=…,stores=…,keep=…>",
@@ -107,65 +198,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         ])),
     )
     .addOption(verboseOption())
-    .addOption(jsonOption())
-    .action(async (services, options) => {
-      const { deploy } = await import("./deploy.ts");
-      finish(await deploy(services, options, io));
-    });
-  addImageCommands(program, io, finish);
-  addConfigCommand(program, io, finish);
-  clientCommand(program, "apps").alias("ls").addOption(impliedOption("-a, --all")).description(
-    "list applications, or show the state and incidents of one",
-  )
-    .addArgument(argument("[app]", "name of an application", parseName))
-    .addOption(jsonOption())
-    .action(async (app, options) => {
-      const { apps } = await import("./apps.ts");
-      finish(await apps(app, options, io));
-    });
-  clientCommand(program, "checkout").description("write an application's Compose files into a new folder")
-    .addArgument(argument("<app>", "name of an application", parseName))
-    .argument("[folder]", "the folder to create (default: the application's name)")
-    .action(async (app, folder, options) => {
-      const { checkout } = await import("./checkout.ts");
-      finish(await checkout(app, folder, options, io));
-    });
-  clientCommand(program, "rollback").description("return an application to an earlier revision")
-    .addArgument(argument("[app]", "application name (default: the current project)", parseName))
-    .addArgument(
-      argument(
-        "[revision]",
-        "revision number (default: the previous revision)",
-        (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
-      ),
-    )
-    .addOption(mountDataOption())
-    .addOption(verboseOption())
-    .addOption(jsonOption())
-    .action(async (app, revision, options) => {
-      const { rollback } = await import("./changes.ts");
-      finish(await rollback(app, revision, options, io));
-    });
-  clientCommand(program, "scale").description("change the number of replicas of services")
-    .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
-    .addOption(impliedOption("--no-deps"))
-    .addOption(verboseOption())
-    .addOption(jsonOption())
-    .action(async (services, options) => {
-      const { scale } = await import("./changes.ts");
-      finish(await scale(services, options, io));
-    });
-  workloadCommand(program, "update").description(
-    "change the image of a workload or service, by a rollout",
-  )
-    .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
-    .addOption(verboseOption())
-    .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { update } = await import("./changes.ts");
-      finish(await update(id ?? options.id, options, io));
-    });
-  addBackupCommands(program, io, finish);
+    .addOption(jsonOption());
+}
+
+function parseScale(text: string): [string, number] {
+  const [, service, count] = /^([\w.-]+)=(.*)$/.exec(text) ?? [];
+  if (service === undefined) throw new Error("write SERVICE=COUNT, such as web=3");
+  return [serviceNameOf(service), parseInteger(count, 0, MAX_APP_REPLICAS)];
 }
 
 function addImageCommands(program: Command, io: Io, finish: Finish): void {

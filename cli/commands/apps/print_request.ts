@@ -46,12 +46,12 @@ export async function printRequest(
 }
 
 function requestJson(
-  { name, services, contents }: Application,
+  { name, services, contents, merge }: Application,
   options: Parameters<typeof printRequest>[1],
 ): string {
   const request = create(DeployRequestSchema, {
     // Without the files for `checkout`: `.env` can have secrets that no service uses.
-    application: { name, services, contents },
+    application: { name, services, contents, merge },
     services: options.services,
     recreated: options.recreated,
     backup: options.backup,

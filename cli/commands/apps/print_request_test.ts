@@ -14,7 +14,7 @@ async function print(service: string, { rest = "", flags = [] as string[] } = {}
       "data/key": "open-sesame",
     };
     for (const [path, text] of Object.entries(files)) Deno.writeTextFileSync(`${cwd}/${path}`, text);
-    return await runCli(["up", "--print-request", ...flags], { cwd });
+    return await runCli(["deploy", "--print-request", ...flags], { cwd });
   } finally {
     Deno.removeSync(root, { recursive: true });
   }

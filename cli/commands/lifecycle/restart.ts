@@ -19,12 +19,12 @@ export async function restart(given: readonly string[], options: TargetOptions, 
   });
 }
 
-/** Runs `hypercore start`. Leaves alone what runs. */
+/** Runs `hypercore start`. Leaves alone what runs, and runs completed services again. */
 export async function start(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "start", options, io });
   const { api } = targets;
   return await perform(targets, {
-    onServices: (selection, call) => api.client(AppService).start(selection, call),
+    onServices: (selection, call) => api.client(AppService).start({ ...selection, reruns: true }, call),
     async onWorkload(id) {
       await api.client(WorkloadService).resume({ id }, { timeoutMs: stopTimeoutMs(options) + MAX_BOOT_MS });
     },

@@ -32,7 +32,7 @@ import {
   partialRevision,
   spreadingFailure,
 } from "./partial_revision.ts";
-import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
+import { failureOf, hasCompleted, isOver, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import {
   type AppStep,
@@ -103,7 +103,7 @@ function roll(situation: Situation): AppStep[] {
     return failed(situation, unhealthy, "it is still unhealthy, so no further replica gets its version");
   }
   for (const replica of desired) {
-    if (serving.has(replica.id)) continue;
+    if (serving.has(replica.id) || isOver(situation, replica)) continue;
     const reason = failureOf(situation, replica) ?? lossOf(situation, replica);
     if (reason !== undefined) return failed(situation, replica, reason);
   }
@@ -123,7 +123,7 @@ function roll(situation: Situation): AppStep[] {
   let areReady = !starts.turns.isReturning && !starts.rolling.isUnfinished;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
-    if (hasCompleted(situation, id)) continue;
+    if (isOver(situation, replica)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
     if (instances.has(id) || rollout.suspendedIds.includes(id)) continue;
     const wait = waitOf(situation, service!);

@@ -85,6 +85,13 @@ export function hasCompleted({ rollout, instances }: Situation, id: string): boo
   return rollout.completedIds.includes(id) || instances.get(id)?.workload.status === "completed";
 }
 
+/** Reports whether a replica has ended in a way that lets the rollout go on without it. */
+export function isOver(situation: Situation, { id, release }: DesiredReplica): boolean {
+  const isOptional = situation.target.optionalServices.includes(release.service!.name);
+  return hasCompleted(situation, id) ||
+    (isOptional && situation.instances.get(id)?.workload.status === "failed");
+}
+
 /** Unmet dependency that blocks the start of a service. */
 export interface Wait {
   reason: string;
@@ -99,6 +106,7 @@ export interface Wait {
 export function waitOf(situation: Situation, { dependsOn }: Service): Wait | undefined {
   const { target, instances, rollout } = situation;
   for (const { service: name, condition } of dependsOn) {
+    if (target.optionalServices.includes(name)) continue;
     const release = target.services.find(({ service }) => service!.name === name);
     for (const [at, id] of (release?.replicaIds ?? []).entries()) {
       const replica = { id, slot: at + 1, release: release! };

@@ -21,8 +21,8 @@ export interface ReleaseOptions {
   isUsable: (id: string) => boolean;
   /** Reports whether all replicas of a service must be replaced, even if the service is unchanged. */
   isRenewed?: (service: string) => boolean;
-  /** Whether services keep their replicas although a dependency with `restart` gets new ones. */
-  keepsDependents?: boolean;
+  /** Reports whether a replica that has ended runs again. It gets a successor, but its dependents with `restart` do not. */
+  isRerun?: (id: string) => boolean;
   /** Reports whether a service keeps its `ServiceRelease.outdated` replicas; none does by default. */
   keepsOutdated?: (service: string) => boolean;
   /** Returns a new workload id. */
@@ -46,13 +46,12 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
   );
   for (const service of inOrder(services)) {
     const isRenewed = options.isRenewed?.(service.name) === true ||
-      (!options.keepsDependents &&
-        service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name)));
+      service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
     const owner = releases.get(joinedService(service.template!) ?? "");
     const keepsOutdated = options.keepsOutdated?.(service.name) === true;
     const isUsable = (id: string | undefined, node?: ReplicaNode): id is string =>
-      id !== undefined && options.isUsable(id) &&
+      id !== undefined && options.isUsable(id) && !options.isRerun?.(id) &&
       (base?.outdated[id] === undefined || keepsOutdated) &&
       (owner === undefined || joined.get(id) === replicaOn(owner, node));
     const nodes = !service.isGlobal ? [] : nodesFor(service, {
@@ -65,7 +64,9 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
       ? nodes.map((node) => replicaOn(base, node))
       : Array.from({ length }, (_, at) => base?.replicaIds.at(at));
     const replicaIds = kept.map((id, at) => isUsable(id, nodes.at(at)) ? id : options.newId());
-    const isReplaced = kept.some((id, at) => id !== undefined && id !== replicaIds[at]);
+    const isReplaced = kept.some((id, at) =>
+      id !== undefined && id !== replicaIds[at] && !options.isRerun?.(id)
+    );
     if (isRenewed || isReplaced || isNewFor(service, options)) renewed.add(service.name);
     const outdated = Object.fromEntries(
       kept.flatMap((id = "", at) =>

@@ -25,7 +25,8 @@ export interface RevisionSummary extends StoredPart {
   contents: readonly string[];
   /** For a mounted image, `service` is the name of that image. */
   images: readonly { service: string; imageRef: string; imageDigest: string }[];
-  followsNodes: boolean;
+  /** Whether it changes no settings: it follows the nodes, or is a repetition. */
+  isIncidental: boolean;
   /** Equal in all revisions between the creation of an application and its removal; empty if it is unknown. */
   lineage: string;
 }
@@ -63,8 +64,8 @@ export function garbageOf(
   const own = revisions.filter((each) =>
     !lineage || !each.lineage || each.lineage === lineage || !isOld(each, nowMs)
   );
-  // Nodes that come and go must not push out the revisions to which one may roll back.
-  const declared = own.filter(({ key, followsNodes }) => !followsNodes && !isPartial(key));
+  // Nodes that come and go, and jobs that run again, must not push out the revisions to which one may roll back.
+  const declared = own.filter(({ key, isIncidental }) => !isIncidental && !isPartial(key));
   const kept = new Set([
     ...own.slice(0, MAX_REVISIONS),
     ...declared.slice(0, MAX_REVISIONS),
@@ -94,8 +95,8 @@ export interface EvictionOptions {
 export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: Room } {
   const { revisions, contents, desired, serving, failed } = holdings;
   const { needed, nowMs } = options;
-  const previous = revisions.filter(({ key, followsNodes }) =>
-    numberOf(key) < numberOf(serving) && !followsNodes && !isPartial(key) && !failed.includes(key)
+  const previous = revisions.filter(({ key, isIncidental }) =>
+    numberOf(key) < numberOf(serving) && !isIncidental && !isPartial(key) && !failed.includes(key)
   ).slice(0, options.spared);
   const stays = (each: RevisionSummary) =>
     [desired, serving, holdings.complete].includes(each.key) || needed.has(each.key) ||

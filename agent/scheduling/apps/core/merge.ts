@@ -1,0 +1,125 @@
+/** How `up` merges the services of its files into a deployed application, by the rules of Docker Compose. */
+
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Merge, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import { commonFolder, writtenFolders } from "../../../spec/folders.ts";
+import { applicationAddresses } from "../check_application.ts";
+import { isSuspended, type Observed } from "./troubles.ts";
+
+/** The services of an application after a merge. */
+export interface Merged {
+  services: Service[];
+  /** Names of those that get the settings of the files. */
+  updated: string[];
+  /** Names of those that stay although the files lack them. */
+  orphans: string[];
+}
+
+/** Merges the `chosen` ones of the `declared` services into the `deployed` ones. An orphan without replicas is dropped. */
+export function mergeServices(
+  declared: readonly Service[],
+  { deployed, chosen, merge }: {
+    deployed: readonly Service[];
+    chosen: readonly string[];
+    merge: Pick<Merge, "inactiveServices" | "removesOrphans" | "keepsExisting">;
+  },
+): Merged {
+  const known = new Set([...declared.map(({ name }) => name), ...merge.inactiveServices]);
+  const others = deployed.filter(({ name, isDisabled }) =>
+    !chosen.includes(name) && (known.has(name) || !(merge.removesOrphans || isDisabled))
+  );
+  const own = declared.filter(({ name }) => chosen.includes(name)).map((service) => {
+    const { name, replicas, isDisabled } = service;
+    const existing = deployed.find((each) => merge.keepsExisting && each.name === name && !each.isDisabled);
+    return existing === undefined ? service : { ...existing, replicas, isDisabled };
+  });
+  const all = [...own, ...others];
+  const names = new Set(all.map(({ name }) => name));
+  return {
+    // A dependency is absent after `--no-deps`, or if it was an orphan.
+    services: all.map((service) => ({
+      ...service,
+      dependsOn: service.dependsOn.map((each) =>
+        names.has(each.service) ? each : { ...each, optional: true }
+      ),
+    })),
+    updated: own.filter((service) => declared.includes(service)).map(({ name }) => name),
+    orphans: others.map(({ name }) => name).filter((name) => !known.has(name)),
+  };
+}
+
+/**
+ * Returns why a new service cannot start beside an orphan, as after a renaming; undefined if all can. `deployed`
+ * names the services that have replicas.
+ */
+export function orphanProblem(
+  { services, updated, orphans }: Merged,
+  { application, deployed, running }: {
+    application: string;
+    deployed: readonly string[];
+    running: readonly string[];
+  },
+): string | undefined {
+  const added = services.filter(({ name, isDisabled }) =>
+    updated.includes(name) && !deployed.includes(name) && !isDisabled
+  );
+  for (const orphan of services.filter(({ name }) => orphans.includes(name))) {
+    const advice = `--remove-orphans removes "${orphan.name}", which these files lack`;
+    for (const service of added) {
+      const data = commonFolder(writtenData(service.template!), writtenData(orphan.template!));
+      if (data !== undefined && running.includes(orphan.name)) {
+        return `the new service "${service.name}" would write to ${data} while "${orphan.name}" does; ${advice}. ` +
+          "If both are to run, give all their files with -f";
+      }
+      try {
+        applicationAddresses(application, [orphan, service]);
+      } catch (error) {
+        return `${reasonOf(error)}; ${advice}`;
+      }
+    }
+  }
+}
+
+/** Returns the names of the services with a replica that has neither ended nor been stopped. */
+export function runningServices(releases: readonly ServiceRelease[], observed: Observed): string[] {
+  const runs = (id: string) => {
+    const workload = observed.instances.get(id)?.workload;
+    return !observed.completedIds.includes(id) && !isSuspended(id, observed) &&
+      !(workload && hasEnded(workload));
+  };
+  return releases.filter(({ replicaIds }) => replicaIds.some(runs)).map(({ service }) => service!.name);
+}
+
+/**
+ * Returns the `chosen` services that may be one-shot jobs which nothing needs: they have no restart policy, port, health check or
+ * dependent, and do not replace a `running` version. Returns none if only one is chosen, since its failure is then the result.
+ */
+export function sideJobs(
+  services: readonly Service[],
+  { chosen, running }: { chosen: readonly string[]; running: readonly string[] },
+): string[] {
+  if (chosen.length < 2) return [];
+  const needed = services.flatMap(({ dependsOn }) => dependsOn.map(({ service }) => service));
+  const mayBeJob = ({ restart, health, ports, publish }: VmSpawnRequest) =>
+    runsOnce({ restart }) && health === undefined && Object.keys(ports).length + publish.length === 0;
+  return services.filter(({ template }) => mayBeJob(template!)).map(({ name }) => name)
+    .filter((name) => chosen.includes(name) && !running.includes(name) && !needed.includes(name));
+}
+
+/** Reports whether no restart policy asks to run a service again after a failure. */
+export function runsOnce({ restart }: Pick<VmSpawnRequest, "restart">): boolean {
+  return restart === "" || restart === "no";
+}
+
+/** Returns the paths to which a workload can write. Those in volumes begin with "the volume NAME". */
+function writtenData(template: VmSpawnRequest): string[] {
+  const volumes = template.mounts.filter(({ type, source, readOnly }) =>
+    type === "volume" && source !== "" && !readOnly
+  );
+  return [
+    ...volumes.map(({ source, subpath }) => `the volume ${source}${subpath && `/${subpath}`}`),
+    ...writtenFolders(template),
+  ];
+}
