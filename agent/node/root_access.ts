@@ -8,10 +8,10 @@ import {
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { type AskedFolder, PlaceConsent } from "../../runtime/places/consent.ts";
+import { PlaceConsent } from "../../runtime/places/consent.ts";
 import { leadsTo, mountsOfPlace } from "../../runtime/places/covers.ts";
 import { PlaceTransitions, type Remains } from "../../runtime/places/transitions.ts";
-import { type Place, PlaceStore } from "../../runtime/places/place_store.ts";
+import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
@@ -97,7 +97,7 @@ export class RootAccess {
 
   /** See {@linkcode PlaceConsent.give}. */
   allowInPlace(
-    folders: readonly AskedFolder[],
+    folders: readonly PlacedFolder[],
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
     return new PlaceConsent(this.#places, this.application).give(folders, options);
@@ -130,7 +130,7 @@ export class RootAccess {
     }
   }
 
-  /** Opens the copy that makes a plain folder or file of a volume's part. */
+  /** Opens the copy that makes a plain folder or file of a volume. */
   plainCopy(destination: Destination): Promise<PlainCopy> {
     return PlainCopy.open(destination, this.#places);
   }

@@ -1,8 +1,8 @@
 /** Advice that many messages give, with what following it destroys. See "Data of services" in docs/development/rules.md. */
 
-/** The advice for a node whose data directory is to go. Its folders in place would be left as empty ones. */
+/** The advice for a node whose data directory is to go. Its covered folders would be left as empty ones. */
 export const RELEASE_FOLDERS =
-  'run "hypercore agent --release-folders", which removes the paths of folders in place but no data';
+  'run "hypercore agent --release-folders", which removes the paths of covered folders but no data';
 
 /** Returns the advice to give up nodes, which begins with "run". `names` are the command's arguments. */
 export function adviseNodeLost(names = "NODE"): string {
@@ -14,7 +14,7 @@ export function adviseSnapshots(volume: string): string {
   return `run "hypercore volume set ${volume} --snapshots", which makes it a disk image and restarts its workloads`;
 }
 
-/** Returns the ways to end an application's folders in place on a node, which begin with "as root". */
+/** Returns the ways to end an application's covered folders on a node, which begin with "as root". */
 export function adviseEndOfHome(node: string): string {
   return `as root in the project's folder on ${node}, run "hypercore down --to-docker", which makes plain folders again, also without Docker`;
 }

@@ -69,7 +69,7 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
-  for (const reason of await blockPlaces(config.dataDir)) log.warn("a folder in place is bare", { reason });
+  for (const reason of await blockPlaces(config.dataDir)) log.warn("a covered folder is bare", { reason });
   await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes });
   return { volumes, copyFiles, ...await openBackupStorage(config) };

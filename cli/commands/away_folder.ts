@@ -29,10 +29,10 @@ export async function requireFilesHere(
   const { path, application } = away;
   const action = `Cannot read the covered folder ${printable(path, Infinity)}`;
   const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
-  const { NodeService } = await import("../../proto/gen/hypercore/v1/node_pb.ts");
   const api = connectApi(options, io);
-  const { home } = await api.client(AppService).getFolders({ application }).catch(api.failure(action));
-  const { nodeId } = await api.client(NodeService).info({}).catch(api.failure(action));
+  const { home, nodeId } = await api.client(AppService).getFolders({ application }).catch(
+    api.failure(action),
+  );
   const own = home?.nodeId === nodeId ? home.folders.find(({ folder }) => folder!.path === path) : undefined;
   const reason = own !== undefined
     ? own.absence || "its volume is not mounted yet; try again"

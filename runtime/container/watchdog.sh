@@ -1,10 +1,10 @@
-# Ends containers and folders in place when the lease of one of their volumes expires, whether or not the agent runs. fence.ts starts it.
+# Ends containers and covered folders when the lease of one of their volumes expires, whether or not the agent runs. fence.ts starts it.
 #
 #   $1  the file of deadlines, with a line DEADLINE ID COPY_ID LEASE_SECONDS for each volume
 #   $2  the parent of the containers' cgroups
 #   $3  the state directory
 #   $4  the path of a heartbeat's record in a copy's directory
-#   $5  the prefix of the ids of folders in place
+#   $5  the prefix of the ids of covered folders
 #   $6  the seconds without progress after which a volume counts as stalled
 #
 # Times are seconds in /proc/uptime, rounded down. It wakes when a second begins; at any other moment, a container could outlive its lease
@@ -37,7 +37,7 @@ end_waiting_volumes() {
   done
 }
 
-# end_place ID COPY_DIR: uncovers the failing mount of a folder in place (runtime/places/covers.ts). If the volume is mirrored, it also ends
+# end_place ID COPY_DIR: uncovers the failing mount of a covered folder (runtime/places/covers.ts). If the volume is mirrored, it also ends
 # its front end, after which nothing waits for a mirror, and shuts its file system down without a flush (FS_IOC_SHUTDOWN), so that open
 # files fail too. It does nothing if the folder is not covered.
 end_place() {

@@ -342,7 +342,7 @@ export class FileSystem {
     return isOwn && await this.#calls.shutDown(root.fd, options);
   }
 
-  /** Lets the paths of folders in place fail. Local users can rename those, so a cover that escapes is left to the shutdown. */
+  /** Lets the paths of covered folders fail. Local users can rename those, so a cover that escapes is left to the shutdown. */
   async #uncover(signal?: AbortSignal): Promise<void> {
     const table = readMountTable();
     const own = table.find(({ path }) => path === this.#root);
@@ -351,7 +351,7 @@ export class FileSystem {
         using opened = openMount(cover);
         await detach(opened.path, signal);
       } catch (error) {
-        this.#log.debug("cannot uncover a folder in place", { path: cover.path, reason: reasonOf(error) });
+        this.#log.debug("cannot uncover a covered folder", { path: cover.path, reason: reasonOf(error) });
       }
     }
   }
@@ -408,7 +408,7 @@ export class FileSystem {
     this.#loop = undefined;
   }
 
-  /** Returns the paths at which the file system or a part of it is mounted, the oldest first, without the folders in place. */
+  /** Returns the paths at which the file system or a part of it is mounted, the oldest first, without the covered folders. */
   #mountPoints(): string[] {
     const mounts = readMountTable();
     const own = mounts.find(({ path }) => path === this.#root);

@@ -11,8 +11,6 @@ import { PlaceTransitions } from "./transitions.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
-export type AskedFolder = PlacedFolder & Pick<Place, "sentAtMs">;
-
 /** Root's consent to the places of one application. */
 export class PlaceConsent {
   constructor(private readonly store: PlaceStore, private readonly application: string) {}
@@ -44,17 +42,17 @@ export class PlaceConsent {
    * Stores the consent for these folders, all or none. With `isAsked`, this node becomes the application's home again. Returns a function
    * that withdraws the new consents on which the agent has not acted. Throws `precondition`.
    */
-  async give(folders: readonly AskedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
+  async give(folders: readonly PlacedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();
-    for (const { path, volume, subpath, sentAtMs } of folders) {
+    for (const { path, volume } of folders) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
       const known = await this.#recover(id);
       const reason = known?.isPlaced &&
-          (known.volume !== volume || known.subpath !== subpath || locationOf(known) !== path)
+          (known.volume !== volume || locationOf(known) !== path)
         ? `it shows volume "${known.volume}" at ${
           locationOf(known)
         }; release that first with "hypercore down --to-docker"`
@@ -69,7 +67,7 @@ export class PlaceConsent {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
       };
-      await store.put({ ...original, id, application, path, volume, subpath, askedAtMs, sentAtMs });
+      await store.put({ ...original, id, application, path, volume, askedAtMs });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {

@@ -89,20 +89,13 @@ export class PlaceMounts {
 
   /** Opens the files of a place in its volume. Throws if they are missing, or their image is not mounted. */
   async openFiles(place: PlacedFolder): Promise<ForeignFile> {
-    const { volume, subpath } = place;
+    const { volume } = place;
     const isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
     const outer = opened.use(openRoot(this.volumes.path(volume)));
-    let files = opened.use(openRoot(this.volumes.dataPath(volume)));
+    const files = opened.use(openRoot(this.volumes.dataPath(volume)));
     if (isImage && mountId(files.fd) === mountId(outer.fd)) {
       throw new AbsentFiles(place, "its volume is not mounted");
-    }
-    for (const name of subpath.split("/").filter((each) => each !== "")) {
-      // This also caches the entry, so that the main thread does not wait for the volume.
-      if (!(await files.stat(name))?.isDirectory) {
-        throw new AbsentFiles(place, `volume "${volume}" has no folder "${subpath}"`);
-      }
-      files = opened.use(files.open(name));
     }
     return files.open(".");
   }

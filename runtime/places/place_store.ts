@@ -12,13 +12,11 @@ import {
 /** Beginning of the id of each place. No id of a container has it. */
 export const PLACE_PREFIX = "place_";
 
-/** A folder of this machine, and the part of a volume that is to be mounted there. */
+/** A folder of this machine, and the volume that is to be mounted there. */
 export interface PlacedFolder {
   /** Absolute, without symbolic links. */
   path: string;
   volume: string;
-  /** Empty for the whole volume. */
-  subpath: string;
 }
 
 /** Root's consent for one folder, and how far the agent has carried it out. */
@@ -27,8 +25,6 @@ export interface Place extends PlacedFolder {
   application: string;
   /** When root last asked for this node as the application's home, milliseconds since the epoch. */
   askedAtMs: number;
-  /** When the deployment began that has sent the folder or its edits, in the same unit; absent for a folder of the node. */
-  sentAtMs?: number;
   /** Whether the failing mount has taken the path. */
   isPlaced?: boolean;
   /** Inode number of the folder that was copied. Absent if it was missing, and may be created, or if another one has taken its path. */

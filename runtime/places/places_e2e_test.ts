@@ -31,11 +31,11 @@ async function placedFolder(prepare = "") {
     mounts = new PlaceMounts(store.dataDir);
   const volume = mounts.volumes.dataPath("site.files"), consent = new PlaceConsent(store, "site");
   await shell(
-    `mkdir -p "$1" "$2/part"; cd "$1/.."; ${prepare}\necho old >"$1/photo"; echo live >"$2/part/photo"`,
+    `mkdir -p "$1" "$2"; cd "$1/.."; ${prepare}\necho old >"$1/photo"; echo live >"$2/photo"`,
     path,
     volume,
   );
-  await consent.give([{ path, volume: "site.files", subpath: "part" }]);
+  await consent.give([{ path, volume: "site.files" }]);
   const place = await new PlaceTransitions(mounts).take((await store.list())[0]);
   const cover = async () => {
     using files = await mounts.openFiles(place);
@@ -75,7 +75,7 @@ Deno.test("a covered path is live or fails, and its original leaves the project"
   assert.match(await photo(), FAILS);
 });
 
-Deno.test("a covered path follows no link, in the volume or in its parents", async () => {
+Deno.test("a covered path follows no link in its parents", async () => {
   await using site = await placedFolder();
   const { dir, place, mounts, volume, store, consent } = site;
   await shell('cd "$1"; mv "site 1" renamed; mkdir -p other/data; ln -s other "site 1"', dir);
@@ -83,8 +83,6 @@ Deno.test("a covered path follows no link, in the volume or in its parents", asy
   assert.equal(await shell('cd "$1"; cat renamed/data/photo; ls other/data', dir), "live");
   mounts.unblock(place);
   assert.equal((await blockPlaces(store.dataDir)).length, 1);
-  await shell('cd "$1"; mv part moved; ln -s moved part', volume);
-  await assert.rejects(site.cover, /has no folder "part"/);
   assert.match((await consent.obstacle(`${dir}/site 1/more`))!, /symbolic link/);
   assert.match((await consent.obstacle(`${place.path}/inner`))!, /is a covered folder/);
   assert.match((await consent.obstacle(volume))!, /overlaps/);
@@ -120,12 +118,12 @@ Deno.test("a covered path is not sealed while its volume cannot be searched", as
   await mounts.seal(place);
 });
 
-Deno.test("a program that writes to a renamed folder of the volume prevents the seal", async () => {
+Deno.test("a program that writes to a renamed volume prevents the seal", async () => {
   await using site = await placedFolder();
   await site.cover();
   await using service = OpenShell.unshared("private");
   await service.run(`cd '${site.path}'; exec 3>>log`);
-  await shell('mv "$1/part" "$1/renamed"', site.volume);
+  await shell('mv "$1" "$1.renamed"', site.volume);
   await assert.rejects(site.mounts.seal(site.place), /still writes there/);
 });
 
@@ -152,10 +150,10 @@ Deno.test("a covered path ends with the live files, the original or nothing", as
   ];
   for (const [remains, expected, prepare] of cases) {
     await using site = await placedFolder(prepare);
-    await Deno.rename(`${site.volume}/part`, `${site.volume}/away`);
-    await assert.rejects(site.end("files"), /has no folder/);
+    await Deno.rename(site.volume, `${site.volume}.away`);
+    await assert.rejects(site.end("files"), /does not exist/);
     assert.match(await site.photo(), FAILS);
-    await Deno.rename(`${site.volume}/away`, `${site.volume}/part`);
+    await Deno.rename(`${site.volume}.away`, site.volume);
     await site.cover();
     await shell('cd "$1"; chmod u+s photo; mknod null c 1 3', site.path);
     await site.end(remains);
@@ -168,12 +166,12 @@ Deno.test("a covered path ends with the live files, the original or nothing", as
 Deno.test("a released folder loses setuid bits and devices, but not setgid folders", async () => {
   await using site = await placedFolder();
   await shell(
-    'cd "$1/part"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
+    'cd "$1"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
     site.volume,
   );
   await disarm(site.volume);
   assert.equal(
-    await shell('cd "$1/part"; stat -c "%n %a" . *', site.volume),
+    await shell('cd "$1"; stat -c "%n %a" . *', site.volume),
     ". 2775\nphoto 755\nwhiteout 0",
   );
 });
@@ -181,7 +179,7 @@ Deno.test("a released folder loses setuid bits and devices, but not setgid folde
 Deno.test("no setuid bit or capability leaves a covered folder", async () => {
   await using site = await placedFolder();
   const tools = (path: string) => shell('find "$1" -name tool -printf "%m "; getcap -r "$1"', path);
-  await shell('cd "$1/part"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', site.volume);
+  await shell('cd "$1"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', site.volume);
   assert.match(await tools(site.volume), /^6755 .*cap_wake_alarm/);
   await site.end("files");
   assert.equal(await tools(site.path), "755");
@@ -201,7 +199,6 @@ Deno.test("the FUSE mount of a user is no covered path", () => {
     application: "site",
     path: "/srv/a",
     volume: "site.a",
-    subpath: "",
     askedAtMs: 0,
   };
   const found = [0, 1000].map((uid) => {
@@ -255,7 +252,10 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
 Deno.test("copies keep setgid folders, though their programs cannot set that bit", async () => {
   await using site = await placedFolder();
   const { signal } = new AbortController(), { volume: root } = site;
-  await shell('install -d -m 2770 -g 33 "$1/part/shared"; : >"$1/new"; mv "$1/new" "$1/part/shared"', root);
+  await shell(
+    'install -d -m 2770 -g 33 "$1/part/shared"; : >"$1/new"; mv "$1/new" "$1/part/shared"; mv "$1/photo" "$1/part"',
+    root,
+  );
   const modes = (subpath: string) =>
     shell('cd "$1"; stat -c "%a %g" shared shared/new photo', `${root}/${subpath}`);
   await using chmod = new FileHelper("chmod", ["2644", `${root}/part/photo`], {
@@ -271,7 +271,7 @@ Deno.test("copies keep setgid folders, though their programs cannot set that bit
 
 Deno.test("the programs of copies cannot set a setuid bit or a capability", async () => {
   await using site = await placedFolder();
-  const { signal } = new AbortController(), path = `${site.volume}/part/photo`;
+  const { signal } = new AbortController(), path = `${site.volume}/photo`;
   const script = 'chmod 600 "$0"; chmod 4600 "$0"; ! setcap cap_wake_alarm=p "$0"';
   await using helper = new FileHelper("sh", ["-ec", script, path], {
     writable: [site.volume],

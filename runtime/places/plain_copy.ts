@@ -8,7 +8,7 @@ import { type IdMaps, privateView } from "../userns/private_view.ts";
 import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
 import { LiveCopy } from "../volumes/live_copy.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
-import { DISK_ENTRIES, isWithin, nameWithTime } from "../volumes/names.ts";
+import { DISK_ENTRIES, nameWithTime } from "../volumes/names.ts";
 import { disarm } from "../volumes/setuid_files.ts";
 import { PlaceMounts } from "./mod.ts";
 import type { Entry } from "./place_calls.ts";
@@ -20,12 +20,10 @@ const FILES = "files";
 /** Space that the copies leave to whatever still runs on their disk, as a share of their size. */
 const MARGIN = 0.1;
 
-/** A path of this machine that gets the files of a volume's part. */
+/** A path of this machine that gets the files of a volume. */
 export interface Destination extends PlacedFolder {
-  /** Relative path of the file or folder in that part; empty or absent for all of it. */
+  /** Relative path of the file or folder in the volume; empty or absent for all of it. */
   inner?: string;
-  /** Relative paths in the folder that stay as they are. */
-  spared?: readonly string[];
   /** Whether no user of the machine can reach it, so that setuid files and devices may stay. */
   isPrivate?: boolean;
   /** Set if its files need the ids of a user namespace. */
@@ -85,7 +83,12 @@ export class PlainCopy implements Disposable {
     }
   }
 
-  /** Reports whether an earlier instance has left files that it has not installed, or the path is still in place, missing or empty. */
+  /** Whether the path was a covered folder when this was opened. */
+  get isCovered(): boolean {
+    return this.#place !== undefined;
+  }
+
+  /** Reports whether an earlier instance has left files that it has not installed, or the path is still covered, missing or empty. */
   async isPending(): Promise<boolean> {
     if (this.#place !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
     return !await exists(this.destination.path) || await isEmptyDirectory(this.destination.path);
@@ -104,7 +107,7 @@ export class PlainCopy implements Disposable {
     return this.#live!.copy.catchUp(signal);
   }
 
-  /** Completes the draft once the workloads have stopped. A path in place fails from now on; throws like `PlaceMounts.seal`. */
+  /** Completes the draft once the workloads have stopped. A covered path fails from now on; throws like `PlaceMounts.seal`. */
   async finish(signal: AbortSignal): Promise<void> {
     await this.#seal();
     await this.#live!.copy.finish(signal);
@@ -116,7 +119,7 @@ export class PlainCopy implements Disposable {
     await this.#checked();
   }
 
-  /** Fills the draft with a tar archive of the part, instead of the three steps above. */
+  /** Fills the draft with a tar archive of the volume, instead of the three steps above. */
   async receive(archive: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
     await this.#seal();
     const files = await this.#mountDraft();
@@ -134,14 +137,8 @@ export class PlainCopy implements Disposable {
     const place = this.#place;
     const name = nameWithTime(`${crypto.randomUUID().slice(0, 6)}-${this.#target.name}`, Date.now());
     const aside = { parent: this.#originals, name };
-    if (this.#fixed !== undefined) {
-      await this.#swapEntries(from, {
-        folder: this.#fixed,
-        aside,
-        spared: [...this.destination.spared ?? [], ...DISK_ENTRIES],
-      });
-    }
-    if (this.#fixed === undefined && place === undefined) this.#swap(from, { to: this.#target, aside });
+    if (this.#fixed !== undefined) await this.#swapEntries(from, { folder: this.#fixed, aside });
+    else if (place === undefined) this.#swap(from, { to: this.#target, aside });
     await syncFileSystem(this.#originals.path);
     if (place !== undefined) {
       await new PlaceTransitions(this.#mounts).release(
@@ -170,15 +167,14 @@ export class PlainCopy implements Disposable {
   }
 
   async #openTarget(): Promise<void> {
-    const { path, spared = [] } = this.destination;
+    const { path } = this.destination;
     const mounts = this.#mounts;
     const place = this.#place = (await this.#store.list()).find((each) =>
       each.isPlaced && locationOf(each) === path
     );
     if (place?.successor !== undefined) throw this.#refusal("the agent is completing its release; try again");
     if (place !== undefined) mounts.block(place);
-    const [outer, ...inner] = mountsAt(path);
-    const other = inner.find((mount) => !spared.some((each) => isWithin(mount.path, join(path, each))));
+    const [outer, other] = mountsAt(path);
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
     using root = openRoot("/");
     const parent = this.#held.use(root.openOrCreate(dirname(path)));
@@ -188,7 +184,7 @@ export class PlainCopy implements Disposable {
       using _lock = await this.#store.lock(place.id);
       this.#fixed = this.#held.use(mounts.openBelow(place));
       mounts.thaw(place, this.#fixed);
-    } else if (place === undefined && (outer.path === path || spared.length > 0)) {
+    } else if (place === undefined && outer.path === path) {
       this.#fixed = this.#held.use(parent.openOrCreate(name));
     }
   }
@@ -244,24 +240,19 @@ export class PlainCopy implements Disposable {
     this.#mounts.calls.rename(from, to, { mayBeMissing: true });
   }
 
-  /** Gives a folder the entries, owner and mode of `from`, except for the `spared` paths, and removes that. */
+  /** Gives a folder the entries, owner and mode of `from`, and removes that. */
   async #swapEntries(
     from: Entry,
-    { folder, aside, spared }: { folder: ForeignFile; aside: Entry; spared: readonly string[] },
+    { folder, aside }: { folder: ForeignFile; aside: Entry },
   ): Promise<void> {
     const { calls } = this.#mounts;
     using fresh = calls.openOrCreate(from);
     using old = calls.openOrCreate(aside);
     for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
       const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
-      const below = spared.flatMap((path) => path.startsWith(`${name}/`) ? path.slice(name.length + 1) : []);
-      if (!spared.includes(name) && below.length === 0) this.#swap(from, { to, aside });
-      else if (spared.includes(name) || !(await fresh.stat(name))?.isDirectory) {
-        await removeAll(`${fresh.path}/${name}`);
-      } else {
-        using inner = calls.openOrCreate(to);
-        await this.#swapEntries(from, { folder: inner, aside, spared: below });
-      }
+      // What the volume has under such a name is kept with the replaced files.
+      if (DISK_ENTRIES.includes(name)) calls.rename(from, aside, { mayBeMissing: true });
+      else this.#swap(from, { to, aside });
     }
     const { uid, gid, mode } = await Deno.stat(fresh.path);
     await Deno.chown(folder.path, uid, gid);

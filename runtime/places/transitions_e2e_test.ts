@@ -36,7 +36,7 @@ async function copiedProject(prepare = "") {
     volume,
     dir,
   );
-  await new PlaceConsent(store, "blog").give([{ path, volume: "blog.files", subpath: "" }]);
+  await new PlaceConsent(store, "blog").give([{ path, volume: "blog.files" }]);
   const [pending] = await store.list();
   const transitions = new PlaceTransitions(mounts);
   const cover = async (place: Place) => {

@@ -4,7 +4,6 @@ import { syncFileSystem } from "../lib/files.ts";
 import { type Changes, ChangeWatch } from "./change_watch.ts";
 import { FileHelper } from "./file_helper.ts";
 import { mountsAt } from "./mount_table.ts";
-import { isWithin } from "./names.ts";
 import {
   BROKEN_OFF,
   CHANGED,
@@ -43,6 +42,8 @@ export interface LiveCopyOptions {
   root?: string;
   /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
   isDisarmed?: boolean;
+  /** Names of entries of the source itself that are left out. */
+  omitted?: readonly string[];
   /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
   onProgress?: OnProgress;
 }
@@ -57,7 +58,7 @@ export class LiveCopy implements StagedCopy {
   readonly #source: { outside: string; inside: string };
   readonly #target: string;
   readonly #root: string;
-  /** Options of rsync for what is left out of each file. */
+  /** Options of rsync for what is left out. */
   readonly #omissions: readonly string[];
   readonly #access: Access;
   readonly #onProgress: OnProgress | undefined;
@@ -68,7 +69,7 @@ export class LiveCopy implements StagedCopy {
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, isDisarmed, onProgress }: LiveCopyOptions,
+    { target, root = target, isDisarmed, omitted = [], onProgress }: LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -77,7 +78,7 @@ export class LiveCopy implements StagedCopy {
     this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
     this.#target = target;
     this.#root = root;
-    this.#omissions = isDisarmed ? DISARMED : [];
+    this.#omissions = [...isDisarmed ? DISARMED : [], ...omitted.map((name) => `--exclude=/${name}`)];
     this.#onProgress = onProgress;
   }
 

@@ -56,7 +56,7 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }
 
-/** Reports whether a mount is the one that lies beneath a folder in place; see runtime/places/covers.ts. Any user can choose that type. */
+/** Reports whether a mount is the one that lies beneath a covered folder; see runtime/places/covers.ts. Any user can choose that type. */
 export function isFailingMount({ type, superOptions }: HostMount): boolean {
   return type.startsWith("fuse.place_") && superOptions.includes("user_id=0");
 }

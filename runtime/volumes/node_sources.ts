@@ -3,8 +3,9 @@ import { openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
-import { isWithin } from "./names.ts";
+import { DISK_ENTRIES, isWithin } from "./names.ts";
 import { follow, resolveSources } from "./node_paths.ts";
+import { mountsAt } from "./mount_table.ts";
 
 export interface NodeSourcesOptions {
   allowlist: { paths(application?: string): AllowedPath[] };
@@ -31,7 +32,8 @@ export class NodeSources {
     await this.#check(path, application);
     using opening = new DisposableStack();
     const opened = opening.use(openWithoutLinks(path));
-    const copy = opening.use(new LiveCopy(opened, options));
+    const omitted = mountsAt(path)[0].path === path ? DISK_ENTRIES : [];
+    const copy = opening.use(new LiveCopy(opened, { ...options, omitted }));
     const stack = opening.move();
     return {
       begin: (signal) => copy.begin(signal),

@@ -11,7 +11,7 @@ import {
 } from "./mount_table.ts";
 import { isSystemPath, isWithin, volumePart } from "./names.ts";
 
-/** A folder in place. */
+/** A covered folder. */
 export interface PlaceMount {
   path: string;
   application: string;

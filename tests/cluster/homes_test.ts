@@ -93,7 +93,7 @@ Deno.test("the volumes of a group follow the home of their application", async (
     await cli("remove blog");
     assert.match(
       await cli(`volume remove ${VOLUME}`, 1),
-      /in place at \/srv\/blog\/data .*--no-in-place.*--to-docker/,
+      /covered folder \/srv\/blog\/data .*--to-docker/,
     );
     assert.match(
       await cli(`node remove ${nodes.find(holds)!.name} --yes`, 1),

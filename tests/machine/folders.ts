@@ -1,5 +1,5 @@
 /**
- * Tests what the jobs of a machine see of its folders in place. `HYPERCORE_STEPS=folders tools/test-machine.sh` runs only this.
+ * Tests what the jobs of a machine see of its covered folders. `HYPERCORE_STEPS=folders tools/test-machine.sh` runs only this.
  *
  * @module
  */
@@ -11,15 +11,15 @@ import { Machine } from "./machine.ts";
 import { INSTALLED_PACKAGES, readmeCommand, REGISTRY, RELEASE, useRegistry } from "./readme.ts";
 
 const SUITE = Deno.env.get("VM_SUITE")!;
-/** Folders on the root file system and on a disk with `nofail`. The first becomes a disk image, as for a mirror. */
-const PATHS = ["/srv/site/data", "/srv/slow-disk/data"];
+/** Projects on the root file system and on a disk with `nofail`. The first becomes a disk image, as for a mirror. */
+const PATHS = ["/srv/site", "/srv/slow-disk/blog"];
 const COMPOSE = `
 services:
   web: { image: "busybox:1", stop_grace_period: 1s, volumes: ["./data:/data"] }`;
 const BOOT_ID = "/proc/sys/kernel/random/boot_id";
 const UNIT = "hypercore-folders.service";
 
-/** Notes each change of what a job sees in a folder: the name of its one file, `empty` or `error`. */
+/** Notes each change of what a job sees in a folder: the name of its file beside the Compose file, `empty` or `error`. */
 const POLL = String.raw`#!/usr/bin/perl
 use IO::Handle;
 my $job = shift;
@@ -27,7 +27,7 @@ my $boot = qx(cat ${BOOT_ID});
 open(my $log, ">>", "/var/seen") or die;
 while (1) {
   for my $path (@ARGV) {
-    my $seen = opendir(DIR, $path) ? join(",", grep(!/^\./, readdir(DIR))) || "empty" : "error";
+    my $seen = opendir(DIR, $path) ? join(",", grep(!/^(\.|compose|data)/, readdir(DIR))) || "empty" : "error";
     closedir(DIR);
     next if $seen eq $last{$path};
     $last{$path} = $seen;
@@ -60,7 +60,7 @@ for disk in slow-disk:nofail,x-systemd.requires=slow.service remote:_netdev; do
   echo "/var/$name.img /srv/$name ext4 loop,\${disk#*:}" >>/etc/fstab; mount /srv/$name
 done; systemctl daemon-reload`;
 
-Deno.test(`jobs on Debian ${SUITE} see the current files of a folder in place, or an error`, async (t) => {
+Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or an error`, async (t) => {
   await using registry = await startRegistry();
   await registry.push(busyboxImage(), "library/busybox:1");
   await using machine = new Machine(SUITE, { lan: `folders-${SUITE}` });
@@ -68,24 +68,26 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a folder in place, o
   await machine.create(["cron"]);
   await registry.serveOn(machine, REGISTRY);
 
-  await step(t, "the package is installed, and folders are put in place", async () => {
+  await step(t, "the package is installed, and folders are covered", async () => {
     await useRegistry(machine);
     await machine.put([/hypercore_\S+\.deb/.exec(readmeCommand(".deb"))![0]], { from: RELEASE, to: "/root" });
     await machine.run(`${ADD_DISKS}; dpkg --install hypercore_*.deb; systemctl is-active ${UNIT}`);
+    // A single machine can only have offsite backups.
+    await machine.run("mkdir /var/offsite; hypercore offsite set /var/offsite");
     // The agent bars bind mounts where it finds Docker.
     await machine.run("ln -s /bin/true /usr/local/bin/docker");
     for (const path of PATHS) {
-      await machine.run(`mkdir -p ${path}; cd ${path}/..; touch data/stale; echo '${COMPOSE}' >compose.yaml
-        hypercore up --in-place --yes; mv data/stale data/current`);
+      await machine.run(`mkdir -p ${path}; cd ${path}; touch stale; echo '${COMPOSE}' >compose.yaml
+        hypercore up --backup every=1h --yes; cd .; mv stale current`);
     }
-    await machine.run(`cd /srv/site; hypercore volume set ./data --snapshots; ${ADD_JOBS}`);
+    await machine.run(`hypercore volume set /srv/site --snapshots; ${ADD_JOBS}`);
   });
 
   await step(t, "the paths cannot be bound, also from a new namespace as runc does it", async () => {
     for (const path of PATHS) {
       await machine.until(
         `${path} is live`,
-        async () => await machine.run(`ls ${path} || true`) === "current",
+        async () => await machine.run(`ls ${path} | grep current || true`) === "current",
       );
       for (const prefix of ["", "unshare --mount --propagation slave"]) {
         await assert.rejects(machine.run(`${prefix} mount --rbind ${path} /mnt`), /mount: \/mnt: /);
@@ -95,17 +97,17 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a folder in place, o
 
   await step(t, "the package cannot be removed, and the node cannot leave", async () => {
     for (const command of ["dpkg --purge hypercore", "hypercore leave"]) {
-      await assert.rejects(machine.run(command), /has folders in place: .*--no-in-place.*--to-docker/);
+      await assert.rejects(machine.run(command), /has covered folders: .*--to-docker/);
     }
     await machine.run("systemctl is-active hypercore");
   });
 
-  await step(t, "a folder on a disk that needs the network is not put in place", async () => {
+  await step(t, "a folder on a disk that needs the network is not covered", async () => {
     const plan = await machine.run(
       `mkdir -p /srv/remote/shop/data; cd /srv/remote/shop; echo '${COMPOSE}' >compose.yaml
-      hypercore up --in-place --dry-run 2>&1`,
+      hypercore up --backup every=1h --dry-run 2>&1 || true`,
     );
-    assert.match(plan, /does not keep the live files .* needs the network/);
+    assert.match(plan, /needs the network/);
   });
 
   await step(t, "after a power cut", async () => {
@@ -137,8 +139,8 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a folder in place, o
       hypercore agent --release-folders; dpkg --purge hypercore`,
     );
     assert.doesNotMatch(
-      await machine.run("ls /srv/*; systemctl list-units --state=active"),
-      /^data$|hypercore.*service/m,
+      await machine.run("ls /srv /srv/*; systemctl list-units --state=active"),
+      /^(site|blog)$|hypercore.*service/m,
     );
   });
 });

@@ -1,5 +1,5 @@
 /**
- * Folders in place: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Places} follows that
+ * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Places} follows that
  * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/places has the mounts.
  */
 
@@ -35,7 +35,7 @@ export interface PlacesOptions extends Omit<ReconcilerOptions, "store" | "mounts
   homes: HomeRecords;
 }
 
-/** The folders in place of this node. Their mounts outlast the agent. */
+/** The covered folders of this node. Their mounts outlast the agent. */
 export class Places implements Feature, PlacedVolumes {
   readonly clientApis = [clientApi(PlaceService, {
     methods: { settle: (request, { signal }) => untilAborted(this.#settle(request), signal) },
@@ -166,7 +166,7 @@ export class Places implements Feature, PlacedVolumes {
         }
         await this.#publishing.run();
       } catch (error) {
-        this.#options.log.warn("cannot publish the folders in place", { reason: reasonOf(error) });
+        this.#options.log.warn("cannot publish the covered folders", { reason: reasonOf(error) });
       }
       const isSteady = this.#known.every(({ id }) =>
         this.#reconciler.leased.has(id) && !this.#problems.has(id)
@@ -193,7 +193,7 @@ export class Places implements Feature, PlacedVolumes {
     const warnings = [
       folder.original !== "" && await originalWarning(folder),
       cover?.isUnbindable && !await barsContainers(place) &&
-      "this kernel cannot keep Docker from mounting folders in place, so start no container of Docker with them",
+      "this kernel cannot keep Docker from mounting covered folders, so start no container of Docker with them",
     ];
     return { ...folder, state, warning: warnings.filter(Boolean).join("\n") };
   }
@@ -214,7 +214,7 @@ export class Places implements Feature, PlacedVolumes {
     const { signal } = this.#closing;
     await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
       if (!signal.aborted) {
-        this.#options.log.warn("cannot inspect a folder in place", { path, reason: reasonOf(error) });
+        this.#options.log.warn("cannot inspect a covered folder", { path, reason: reasonOf(error) });
       }
     });
   }
@@ -250,12 +250,11 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async #describe(place: Place) {
-    const { id, volume, subpath, original = "" } = place;
+    const { id, volume, original = "" } = place;
     const hasOriginal = original !== "" && await exists(original);
     return {
       path: locationOf(place),
       volume,
-      subpath,
       original: hasOriginal ? original : "",
       lateChanges: hasOriginal || place.isMountPoint ? place.lateChanges ?? [] : [],
       problem: this.#problems.get(id) ?? "",
@@ -269,7 +268,7 @@ export class Places implements Feature, PlacedVolumes {
   #report({ id, path }: Place, error: unknown): void {
     const reason = reasonOf(error);
     if (reason !== this.#problems.get(id)) {
-      this.#options.log.warn("a folder in place is not live", { path, reason });
+      this.#options.log.warn("a covered folder is not live", { path, reason });
     }
     this.#problems.set(id, reason);
   }

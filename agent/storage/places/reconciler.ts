@@ -9,7 +9,6 @@ import type { PlaceMounts } from "../../../runtime/places/mod.ts";
 import { locationOf, type Place, type PlaceStore } from "../../../runtime/places/place_store.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
-import type { VolumePart } from "../../spec/volume_parts.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -28,8 +27,8 @@ export interface ReconcilerOptions {
   homes: Pick<HomeRecords, "of">;
   manager: Pick<WorkloadManager, "list">;
   apps: {
-    /** Reports whether a deployment has succeeded that mounts this part. */
-    servesWith(application: string, part: VolumePart): boolean;
+    /** Reports whether a deployment has succeeded that mounts this volume. */
+    servesWith(application: string, folder: { volume: string }): boolean;
   };
   log: Log;
   signal: AbortSignal;
@@ -80,7 +79,7 @@ export class Reconciler {
     }
     const volume = await this.#heldVolume(place);
     const source = volume &&
-      join(await Deno.realPath(mounts.volumes.path(volume.name)), "data", place.subpath);
+      join(await Deno.realPath(mounts.volumes.path(volume.name)), "data");
     const table = readMountTable();
     const { failing, cover } = mountsOfPlace(place, table);
     if (failing === undefined) mounts.block(place);
@@ -145,7 +144,7 @@ export class Reconciler {
   }
 }
 
-/** Reports whether a cover still shows the folder at `source`, which a workload may have renamed or deleted. Touches no file. */
+/** Reports whether a cover still shows the folder at `source`, which a restore may have replaced. Touches no file. */
 function isCurrent(
   cover: HostMount,
   { source, table }: { source: string; table: readonly HostMount[] },

@@ -1,4 +1,4 @@
-/** What the commands about a whole node need from its folders in place. None of it needs the agent. */
+/** What the commands about a whole node need from its covered folders. None of it needs the agent. */
 
 import { exists } from "../../../runtime/lib/files.ts";
 import { PlaceTransitions } from "../../../runtime/places/transitions.ts";
@@ -9,17 +9,17 @@ import { PlaceMounts } from "../../../runtime/places/mod.ts";
 
 export { blockAtBoot, endLeftJobs } from "../../../runtime/places/systemd.ts";
 
-/** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is in place there. */
+/** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is covered there. */
 export async function placesObstacle(dataDir: string): Promise<string | undefined> {
   const placed = (await new PlaceStore(dataDir).list()).filter(({ isPlaced }) => isPlaced);
   if (placed.length === 0) return undefined;
   const paths = placed.map((place) => `${locationOf(place)} (${place.application})`).join(", ");
-  return `this node has folders in place: ${paths}; ${
+  return `this node has covered folders: ${paths}; ${
     adviseEndOfHome("it")
   }; without the project or an agent, ${RELEASE_FOLDERS}`;
 }
 
-/** Ends all folders in place, and leaves their data in the volumes. Yields a sentence for each. */
+/** Ends all covered folders, and leaves their data in the volumes. Yields a sentence for each. */
 export async function* releasePlaces(dataDir: string): AsyncGenerator<string> {
   const store = new PlaceStore(dataDir);
   const transitions = new PlaceTransitions(new PlaceMounts(dataDir));

@@ -1,7 +1,7 @@
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
-/** What the volumes of a node need from its folders in place, by their names. Implemented in agent/storage/places/mod.ts. */
+/** What the volumes of a node need from its covered folders, by their names. Implemented in agent/storage/places/mod.ts. */
 export interface PlacedVolumes {
   /** Returns the places that need a lease, as if each were a workload. */
   users(): VolumeUser[];

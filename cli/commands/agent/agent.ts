@@ -128,7 +128,7 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
   }
   const command = `${io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath()} agent --guard-folders`;
   const problems = await blockAtBoot(dataDir, `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`);
-  for (const problem of problems) await io.err(`a folder in place is bare: ${problem}\n`);
+  for (const problem of problems) await io.err(`a covered folder is bare: ${problem}\n`);
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
@@ -141,7 +141,7 @@ export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise
   } catch (cause) {
     throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
   }
-  await io.out("no folder is in place on this node\n");
+  await io.out("no folder is covered on this node\n");
   return exitCode.ok;
 }
 

@@ -18,7 +18,7 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .description("run this node's agent")
     .argument("[address]", "address of a member to join")
     .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
-    .addOption(onlyFlag(new Option("--release-folders", "remove the paths of folders in place, and exit")))
+    .addOption(onlyFlag(new Option("--release-folders", "remove the paths of covered folders, and exit")))
     .addOption(onlyFlag(new Option("--guard-folders", "keep jobs from seeing them empty (for systemd)")))
     .addOption(onlyFlag(new Option("--self-test", "check that this executable works here, and exit")))
     .enablePositionalOptions()

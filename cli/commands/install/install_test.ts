@@ -210,7 +210,7 @@ Deno.test("uninstall refuses while a folder is in place, also with --force", asy
   Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify({ ...place, isPlaced: true }));
   await assert.rejects(
     machine.run(uninstall, { force: true as const }),
-    /in place: \/srv\/uploads \(blog\); .*--no-in-place.*--to-docker.*--release-folders/,
+    /covered folders: \/srv\/uploads \(blog\); .*--to-docker.*--release-folders/,
   );
   assert.deepEqual([machine.out, machine.isActive], [[], true]);
   Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify(place));

@@ -73,7 +73,12 @@ export async function volumeRemove(
   const { node, lost, backups } = options;
   const verb = backups ? "delete the backups of" : "remove";
   const names = new Set<string>();
-  for (const each of given) names.add(await findVolume(each, { options, io }));
+  for (const each of given) {
+    const isPath = !backups && /^[./]/.test(each);
+    if (isPath && await (await import("./release_path.ts")).releaseDeadPath(each, { options, io })) {
+      await io.err(`${printable(each, Infinity)} is released; no volume was removed\n`);
+    } else names.add(await findVolume(each, { options, io }));
+  }
   const api = connectApi(options, io);
   let code: number = exitCode.ok;
   for (const name of names) {

@@ -1,4 +1,4 @@
-/** Part of `make test-long NAME=mirrors`: other applications mount a folder in place, while its data leaves and returns. */
+/** Part of `make test-long NAME=mirrors`: other applications mount a covered folder, while its data leaves and returns. */
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
@@ -6,16 +6,16 @@ import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 
 const BOX = { image: "test/box:1", init: true, healthcheck: { test: "true", start_interval: "200ms" } };
 const PROJECTS = {
-  blog: { web: { ...BOX, volumes: ["./uploads:/data"] } },
+  "sites/blog": { web: { ...BOX, volumes: ["./uploads:/data"] } },
   tools: {
-    at: { ...BOX, volumes: ["../blog/uploads:/m"], working_dir: "/m/2027" },
-    inside: { ...BOX, volumes: ["/srv/blog/uploads/2027:/m:ro"], working_dir: "/m" },
-    around: { ...BOX, volumes: ["/srv/blog:/m:ro"], working_dir: "/m/uploads/2027" },
+    at: { ...BOX, volumes: ["../sites/blog:/m"], working_dir: "/m/uploads/2027" },
+    inside: { ...BOX, volumes: ["/srv/sites/blog/uploads/2027:/m:ro"], working_dir: "/m" },
+    around: { ...BOX, volumes: ["/srv/sites:/m:ro"], working_dir: "/m/blog/uploads/2027" },
   },
   player: { web: { ...BOX, volumes: ["/srv/films:/films:ro"] } },
 };
 
-Deno.test("other applications see the live files of a folder in place, or wait", async (t) => {
+Deno.test("other applications see the live files of a covered folder, or wait", async (t) => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan", "--failback-after", "2s"] });
   const [n1, n2] = cluster.agents;
   const run = async (script: string, agent = n1) => {
@@ -45,10 +45,10 @@ Deno.test("other applications see the live files of a folder in place, or wait",
   for (const agent of cluster.agents) {
     await agent.host.run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/srv");
     for (const [name, services] of Object.entries(PROJECTS)) {
-      await run(`mkdir ${name}; echo '${JSON.stringify({ services })}' >${name}/compose.yaml`, agent);
+      await run(`mkdir -p ${name}; echo '${JSON.stringify({ services })}' >${name}/compose.yaml`, agent);
     }
   }
-  await run("cd blog; mkdir -p uploads/2027; hypercore up --in-place --yes");
+  await run("cd sites/blog; mkdir -p uploads/2027; hypercore up --backup every=1h --yes");
 
   await step(t, "the plan asks once, and a checkout elsewhere deploys the same", async () => {
     assert.match(
@@ -64,6 +64,10 @@ Deno.test("other applications see the live files of a folder in place, or wait",
 
   await step(t, "a writer blocks no move of a plain volume, and loses nothing", async () => {
     await n1.ok("exec", "tools/at", "sh", "-c", "(echo open; exec sleep 1d) >log 2>&1 </dev/null &");
+    assert.match(
+      await run("cd sites/blog; ! hypercore down --to-docker"),
+      /first run "hypercore stop tools"/,
+    );
     await n1.ok("move", "blog/web", "--to", "n2");
     assert.equal(await n1.ok("exec", "blog/web", "cat", "/data/2027/log"), "open\n");
     await allWait();
@@ -72,7 +76,7 @@ Deno.test("other applications see the live files of a folder in place, or wait",
   });
 
   await step(t, "they follow a conversion to mirrors, and the failback after a drain", async () => {
-    await run("cd blog; hypercore up --copies 2 --yes");
+    await run("cd sites/blog; hypercore up --copies 2 --yes");
     await allSee("third");
     await n1.cli(["drain", "n1"]);
     await allWait();
@@ -87,7 +91,7 @@ Deno.test("other applications see the live files of a folder in place, or wait",
 
   await step(t, "a node that lacks a read-only folder does not serve an empty one", async () => {
     for (const agent of [n1, n2]) await run("hypercore node allow /srv/films", agent);
-    await run("mkdir films; touch films/a; cd player; hypercore up --yes");
+    await run("mkdir films; touch films/a; cd player; hypercore up --no-in-place --yes");
     assert.match(await run("! hypercore move player/web --to n2"), /lacks the files that "n1" has/);
     await run("mkdir films; touch films/a; hypercore move player/web --to n2", n2);
   });

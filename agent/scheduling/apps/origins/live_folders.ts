@@ -2,7 +2,6 @@ import { create } from "@bufbuild/protobuf";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { GuardedMountSchema, type MountChoice } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { mountName, sourceChanges, withKeptSources } from "../../../spec/mount_sources.ts";
-import { isInPart } from "../../../spec/volume_parts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import { flagsFor, placedMounts } from "./mount_rules.ts";
 
@@ -22,7 +21,7 @@ export function withLiveFolders(
   const kept = earlier.map((service) =>
     sourceChanges(service, { guards, choices }).filter(({ given, choice, guard: { mount } }) =>
       given.type === "content" && choice !== "switch" &&
-      volumeRecords.homes.ofVolumes([mount!.source])?.folders.some((each) => isInPart(mount!, each))
+      volumeRecords.homes.ofVolumes([mount!.source])?.folders.some((each) => each.volume === mount!.source)
     )
   );
   return {

@@ -23,7 +23,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     await copy.catchUp(signal);
     await copy.finish(signal);
     assert.equal(await describeFiles(root), await describeFiles(`${dir}/expected`));
-    const destination = { path: `${dir}/back`, volume: "db", subpath: "", isPrivate: true, idMaps };
+    const destination = { path: `${dir}/back`, volume: "db", isPrivate: true, idMaps };
     using back = await PlainCopy.open(destination, new PlaceStore(dir));
     for (const step of ["begin", "catchUp", "finish", "install"] as const) await back[step](signal);
     assert.equal(await describeFiles(destination.path), await describeFiles(`${dir}/shifted`));

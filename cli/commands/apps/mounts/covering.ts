@@ -30,7 +30,7 @@ export async function consentToCover(covering: Covering): Promise<void> {
   for (const { path } of folders) await Deno.mkdir(path, { recursive: true });
   // As in Docker, only root gets to the files of a volume, which may be private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
-  const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume, subpath: "" }));
+  const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume }));
   await rootAccess(covering)!.allowInPlace(all).catch(api.failure(action));
 }
 

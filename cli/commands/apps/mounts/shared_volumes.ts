@@ -7,13 +7,13 @@ import { join } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import type { Place } from "../../../../agent/node/root_access.ts";
-import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { rootAccess } from "./root.ts";
+import { needsPlace } from "../../../../runtime/volumes/place_mounts.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 
@@ -88,18 +88,21 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
   return `no node shows; first run "hypercore checkout ${application} FOLDER" as root on a node`;
 }
 
-/** Throws {@linkcode CommandError} if other applications run with a shared volume that one of these places shows. */
+/** Throws {@linkcode CommandError} if other applications run with a shared volume of these places, or can write to a covered folder. */
 export async function requireNoSharers(
   places: readonly Place[],
   { known, api, action }: Pick<Deployment, "known" | "api" | "action">,
 ): Promise<void> {
-  for (
-    const { path, volume } of places.filter(({ volume }) => ownSharedVolumes({ known }).includes(volume))
-  ) {
-    const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
-    const user = states.flatMap(({ workloads }) => workloads).find((each) =>
-      each.status !== "stopped" && !hasEnded(each) &&
-      each.sourceRequest?.mounts.some(({ type, source }) => type === "bind" && isWithin(source, path))
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const running = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) => workloads)
+    .filter((each) => each.status !== "stopped" && !hasEnded(each));
+  for (const { path, volume, application } of places) {
+    const isShared = ownSharedVolumes({ known }).includes(volume);
+    const user = running.find(({ sourceRequest: request }) =>
+      request?.replica?.application !== application &&
+      request?.mounts.some(({ type, source, readOnly }) =>
+        type === "bind" && (isShared || !readOnly) && needsPlace(source, { path })
+      )
     );
     if (user === undefined) continue;
     const name = user.sourceRequest!.replica?.application ?? user.id;

@@ -22,13 +22,13 @@ import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import type { Leaving } from "./leaving.ts";
 
 /**
- * Returns the folders of Docker's volumes; none if the project has only folders. Compose creates the containers that are missing, because
+ * Returns the folders of Docker's volumes; none if the project has only folders, or the machine has no Docker. Compose creates the containers that are missing, because
  * only a container can have an anonymous volume.
  */
 export async function volumeDestinations(leaving: Leaving, signal: AbortSignal): Promise<Destination[]> {
   const { project: { application: { name: application, services } }, io } = leaving;
   const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
-  if (names.length === 0) return [];
+  if (names.length === 0 || DockerEngine.find(io) === undefined) return [];
   const { engine, info } = await localEngine(io);
   const idMaps = idMapsOfEngine(info, io);
   await io.err("creating Docker's containers and volumes\n");
@@ -62,7 +62,7 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
         found.set(path, {
           path,
           volume,
-          subpath: "",
+
           isPrivate: true,
           idMaps: isShifted ? idMaps : undefined,
         });

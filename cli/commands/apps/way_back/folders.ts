@@ -1,76 +1,64 @@
-/** Decides which folders and files of this machine get their data back. Only the Compose files name them, never a record of the cluster. */
+/** Decides which paths of this machine get their data back. Only root's consent and the Compose files name them, never a record of the cluster. */
 
 import { existsSync } from "node:fs";
-import { basename, dirname, join, relative } from "node:path";
-import type { Destination, Place } from "../../../../agent/node/root_access.ts";
+import { basename, dirname, join } from "node:path";
+import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { isSamePart, partOf, pathInPart } from "../../../../agent/spec/volume_parts.ts";
-import { enteredFolder } from "../../../compose/in_place.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import { FILE_NAMES, OVERRIDE_NAMES } from "../../../compose/model/default_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../mounts/shared_volumes.ts";
-import type { Bind } from "../mounts/binds.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Leaving } from "./leaving.ts";
 
-/** `binds` are the mounts of nodes' paths in the Compose files. Throws an Error with a reason. */
-export async function folderDestinations(binds: readonly Bind[], leaving: Leaving): Promise<Destination[]> {
-  const { project, known: { folders }, root } = leaving;
-  const placed = (await root.places()).filter(({ isPlaced, volume }) =>
-    isPlaced && !ownSharedVolumes(leaving).includes(volume)
-  ).map(destinationOf);
-  const lacking = folders?.sent.find(({ path }) =>
-    binds.some((each) => each.path === path) && !enteredFolder(path, placed) && !existsSync(path)
-  );
-  if (lacking !== undefined) {
-    throw new Error(`this machine lacks ${lacking.path}; "hypercore cp" fetches it from its service`);
+type Project = Pick<Leaving, "project" | "known" | "root">;
+
+/** Returns the covered folders. Throws an Error with a reason if one is not mounted on this node. */
+export async function coveredFolders({ project, known, root }: Project): Promise<Destination[]> {
+  const places = (await root.places()).filter(({ isPlaced }) => isPlaced);
+  const { volumes = [], outdated = {} } = known.folders ?? {};
+  for (const { path, volume } of volumes) {
+    if (Object.hasOwn(outdated, volume) || places.some((each) => each.volume === volume)) continue;
+    throw new Error(
+      `${path} is not covered on this node; first run "hypercore checkout ${project.application.name} FOLDER"`,
+    );
   }
-  const mounted = mountedParts(binds, leaving).filter(({ path }) => !enteredFolder(path, project.inPlace))
-    // A token can write to the volume of a path that the Compose files only let the application read.
-    .filter(({ path, isReadOnly }) => !isReadOnly || !existsSync(path));
+  return places.filter(({ volume }) => !ownSharedVolumes({ known }).includes(volume))
+    .map(({ path, movedTo = path, volume }) => ({ path: movedTo, volume }));
+}
+
+/** Returns the paths from which a deploy from elsewhere has filled volumes. Throws an Error with a reason if one cannot be replaced whole. */
+export async function filledPaths({ project, known: { folders }, root }: Project): Promise<Destination[]> {
   const found: Destination[] = [];
-  for (const each of mounted.toSorted((a, b) => a.path.length - b.path.length)) {
-    const around = enteredFolder(each.path, found);
-    if (around !== undefined && isSamePart(around, each)) continue;
-    const path = await root.realPath(each.path);
-    if (path === undefined || (around !== undefined && path !== `${around.path}/${around.rest}`)) {
+  for (const local of project.localMounts.toSorted((a, b) => a.path.length - b.path.length)) {
+    const { mount } = folders?.mounts.find((each) =>
+      each.service === local.service && each.mount!.target === local.target
+    ) ?? {};
+    const isFilled = folders?.origins.some(({ kind, volume }) =>
+      kind === "project" && volume === mount?.source
+    );
+    // A token can write to the volume of a path that the Compose files only let the application read.
+    if (mount === undefined || !isFilled || (local.isReadOnly && existsSync(local.path))) continue;
+    const path = await root.realPath(local.path);
+    if (path === undefined) {
       throw new Error(
-        `a workload can change where ${each.path} leads; replace the symbolic link in that path by a folder`,
+        `a workload can change where ${local.path} leads; replace the symbolic link in that path by a folder`,
       );
     }
-    found.push({ ...each, path });
+    const around = found.find((each) => isWithin(path, each.path) || isWithin(local.path, each.path));
+    if (around?.volume === mount.source) continue;
+    const other = around?.path ?? instructionPaths(project).find((each) => isWithin(each, path));
+    if (other !== undefined) {
+      throw new Error(
+        `${path} cannot be replaced whole, because it overlaps ${other}; run "hypercore down", take what you need from ` +
+          `"hypercore volume export ${mount.source}", remove that volume, and repeat this command`,
+      );
+    }
+    found.push({ path, volume: mount.source, inner: mount.subpath });
   }
-  const apart = [
-    ...[...found, ...project.inPlace].map(({ path }) => path),
-    ...(folders?.volumes ?? []).flatMap(({ path, volume }) => volume === "" ? realPath(path) : []),
-    ...instructionPaths(leaving),
-  ];
-  const sparedIn = (outer: string) =>
-    apart.filter((path) => path !== outer && isWithin(path, outer)).map((path) => relative(outer, path));
-  return [...placed, ...found.map((each) => ({ ...each, spared: sparedIn(each.path) }))];
+  return found;
 }
 
-/** Returns the paths whose content Docker or Git would run as root, also the missing ones. Of a link, both ends count. */
-function instructionPaths({ project: { folder, readPaths } }: Leaving): string[] {
-  const defaults = [...FILE_NAMES, ...OVERRIDE_NAMES, ".env", ".git"].map((name) => join(folder, name));
-  return [...readPaths.filter((path) => !statOf(path)?.isDirectory), ...defaults]
+/** Returns the paths whose content Docker or Git would run as root. Of a link, both ends count. */
+function instructionPaths({ folder, readPaths }: Leaving["project"]): string[] {
+  return [...readPaths.filter((path) => !statOf(path)?.isDirectory), join(folder, ".git")]
     .flatMap((path) => [realPath(path), join(realPath(dirname(path)), basename(path))]);
-}
-
-function destinationOf({ path, movedTo = path, volume, subpath }: Place): Destination {
-  return { path: movedTo, volume, subpath };
-}
-
-/** Returns the paths in the Compose files that are kept in existing volumes. */
-function mountedParts(binds: readonly Bind[], { project: { application, localMounts }, volumes }: Leaving) {
-  const ofNode = binds.filter(({ path }) => !belongsToNode(path))
-    .map(({ service, mount, path }) => ({ service: service.name, target: mount.target, path }));
-  return [...localMounts, ...ofNode].flatMap(({ service, target, path }) => {
-    const mount = application.services.find(({ name }) => name === service)!.template!.mounts.find((each) =>
-      each.target === target
-    );
-    if (mount === undefined || !volumes.some(({ name }) => name === mount.source)) return [];
-    return { path, ...partOf(mount), inner: pathInPart(mount), isReadOnly: mount.readOnly };
-  });
 }

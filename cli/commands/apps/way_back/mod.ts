@@ -1,20 +1,17 @@
 /**
- * `down --to-docker`: writes an application's data to the folders and files that its Compose files name (folders.ts), and to Docker's volumes
- * (docker_project.ts). No path changes until all copies are complete, and the cluster has noted that its volumes are outdated. From then
- * on, a repetition only installs the copies that are left. See docs/guides/moving-in.md.
+ * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes named volumes to Docker's
+ * (docker_project.ts). Real paths stay as they are. No path changes until all copies are complete, and the cluster has noted that its volumes
+ * are outdated. From then on, a repetition only installs the copies that are left. See docs/guides/moving-in.md.
  */
 
 import { ConnectError } from "@connectrpc/connect";
 import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
 import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
 import { originalText } from "../../../../agent/spec/home_text.ts";
-import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
-import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { isSamePart, partName } from "../../../../agent/spec/volume_parts.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
@@ -31,15 +28,14 @@ import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
 import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
 import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
-import { bindsOf } from "../mounts/binds.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
-import { useKnownFolders } from "../mounts/mod.ts";
 import { rootAccess } from "../mounts/root.ts";
 import { ask } from "../question.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
-import { folderDestinations } from "./folders.ts";
+import { coveredFolders, filledPaths } from "./folders.ts";
 import type { Leaving } from "./leaving.ts";
 import { strayEntries } from "./stray_entries.ts";
+import { DockerEngine } from "../docker/engine.ts";
 
 type Writing = Leaving & { journal: CommandJournal; graceMs?: number; signal: AbortSignal };
 
@@ -86,35 +82,38 @@ async function plan(
   command: Omit<Leaving, "known" | "node" | "nodeId" | "volumes">,
 ): Promise<{ leaving: Leaving; folders: Destination[] }> {
   const { project, project: { application }, root, api } = command;
-  const binds = bindsOf(application.services);
   const known = await knownFolders(project, command);
-  const { nodeName: node, nodeId } = await api.client(NodeService).info({});
-  if (known.home !== undefined && !known.home.isLost && known.home.node !== node) {
-    throw new Error(`its folders are in place on ${known.home.node}; run this command there`);
+  const { node, nodeId } = known;
+  const home = known.folders?.home ?? known.home;
+  if (home !== undefined && home.nodeId !== nodeId) {
+    throw new Error(
+      `its home is ${home.node}; run this command there, or first "hypercore checkout ${application.name} FOLDER"`,
+    );
   }
-  useKnownFolders(project, { ...command, known });
+  const covered = await coveredFolders({ ...command, known });
+  const filled = await filledPaths({ ...command, known });
+  const folders = [...covered, ...filled];
   const returned = returnedByOthers({ ...command, known });
   // Docker runs one replica of a global service, which gets the data of this node's.
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
   );
   const { names, slots } = mountedVolumes(application, nodeId);
-  const placed = (await root.places()).map(({ volume }) => volume);
+  const ofPaths = [...await root.places(), ...filled].map(({ volume }) => volume);
   const leaving = {
     ...command,
     known,
     node,
     nodeId,
     volumes: await selectedVolumes({
-      names: [...names.filter((name) => !returned.includes(name)), ...placed],
+      names: [...names.filter((name) => !returned.includes(name)), ...ofPaths],
       slots,
     }, api),
   };
   await requireWholeProject(leaving);
   await requireOwnVolumes(leaving);
-  const folders = await folderDestinations(binds, leaving);
   await requireStopped(folders, leaving);
-  await confirm(folders, leaving);
+  await confirm({ covered, filled }, leaving);
   return { leaving, folders };
 }
 
@@ -171,15 +170,19 @@ async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   }
 }
 
-/** Asks before it replaces the project's own folder or a path outside, unless that is in place, and before visitors lose their way. */
-async function confirm(folders: readonly Destination[], leaving: Leaving): Promise<void> {
-  const { project: { folder, inPlace }, volumes, node, options, api, io } = leaving;
+/** Asks before it replaces files that the user may have edited, and before visitors lose their way. */
+async function confirm(
+  { covered, filled }: Record<"covered" | "filled", readonly Destination[]>,
+  leaving: Leaving,
+): Promise<void> {
+  const { volumes, node, options, api, io } = leaving;
   const { members } = await api.client(ClusterAdminService).members({});
-  const isExpected = (path: string) =>
-    inPlace.some((each) => each.path === path) || (isWithin(path, folder) && path !== folder);
   const text = formatLines([
-    ...folders.map(({ path }) =>
-      `${isExpected(path) ? "=" : "!"} writes the current files to ${path}, and keeps what it replaces`
+    ...covered.map(({ path }) =>
+      `= makes ${path} a plain folder with the same files, and removes its volume`
+    ),
+    ...filled.map(({ path, volume }) =>
+      `! replaces ${path} by the files of ${volume}, and sets it aside with your edits`
     ),
     ...volumes.filter((each) => each.node !== node).map((each) =>
       `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
@@ -201,6 +204,8 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
     await fillCopies(copies, writing);
   } catch (error) {
     await undo(copies, writing);
+    held.dispose();
+    await api.client(PlaceService).settle({ application }).catch(() => {}); // the agent also covers again by itself
     throw error;
   }
   try {
@@ -223,7 +228,14 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
     throw new Error(`${reasonOf(cause)}; repeat this command before you start Docker`, { cause });
   }
   await journal.end("succeeded");
-  await report(destinations, writing);
+  const released = copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination);
+  // Otherwise a shell that is still in such a folder would go on reading the volume.
+  for (const { volume: name } of released) {
+    await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch((error) =>
+      io.err(formatLines([`warning: ${reasonOf(error)}; run "hypercore volume remove ${name}" later`]))
+    );
+  }
+  await report({ destinations, released }, writing);
 }
 
 /** Returns the copies that are still to be installed. Docker may have written to the others since. */
@@ -318,34 +330,40 @@ function isOutdated({ destination }: PlainCopy, { known }: Leaving): boolean {
 }
 
 async function report(
-  destinations: readonly Destination[],
+  { destinations, released }: Record<"destinations" | "released", readonly Destination[]>,
   { project, known, node, volumes, io }: Leaving,
 ): Promise<void> {
   const { name, services } = project.application;
-  const written = new Set(destinations.map(({ volume }) => volume));
-  const left = [
-    ...(known.folders?.origins ?? []).filter((origin) =>
-      !destinations.some((each) => isSamePart(each, origin))
-    ).map(partName),
-    ...volumes.map(({ name }) => name).filter((each) => !written.has(each) && !isFolderVolume(each, name)),
-  ];
+  const written = new Set([
+    ...destinations.map(({ volume }) => volume),
+    ...Object.keys(known.folders?.outdated ?? {}),
+  ]);
+  const all = new Set([
+    ...(known.folders?.origins ?? []).map(({ volume }) => volume),
+    ...volumes.map(({ name }) => name),
+  ]);
+  const outdated = [...written].filter((each) => !released.some(({ volume }) => volume === each));
   await io.err(formatLines([
     ...Array.from(
-      new Set(left),
-      (part) =>
-        `warning: Docker's project has no place for the data in ${part}; "hypercore volume export" fetches it`,
+      all.difference(written),
+      (volume) => `warning: only the cluster has the data in ${volume}; "hypercore volume export" fetches it`,
     ),
     ...services.filter(({ isGlobal }) => isGlobal).map((each) =>
       `warning: what the global service ${each.name} wrote on other nodes stays there; "hypercore volume list" shows its volumes`
     ),
     ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) => originalText(folder!)),
-    ...written.size > 0
+    ...outdated.length > 0
       ? [
         `the cluster keeps its outdated volumes until "hypercore volume remove" deletes them: ${
-          [...written].join(" ")
+          outdated.join(" ")
         }`,
       ]
       : [],
   ]));
-  await io.out(`${name} has left the cluster; start it with "docker compose up -d"\n`);
+  await io.out(
+    `${name} has left the cluster; start it with "${
+      DockerEngine.find(io) ? "docker compose up -d" : "hypercore up"
+    }"\n`,
+  );
+  if (released.length > 0) await io.err('first run "cd ." in each shell that is in its folders\n');
 }

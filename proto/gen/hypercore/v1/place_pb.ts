@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/place.proto.
  */
 export const file_hypercore_v1_place: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKVAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDwoHc3VicGF0aBgDIAEoCRINCgVzdGF0ZRgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhAKCG9yaWdpbmFsGAYgASgJEg8KB3dhcm5pbmcYCCABKAkSFAoMbGF0ZV9jaGFuZ2VzGAkgAygJMl8KDFBsYWNlU2VydmljZRJPCgZTZXR0bGUSIS5oeXBlcmNvcmUudjEuU2V0dGxlUGxhY2VzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5TZXR0bGVQbGFjZXNSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKEAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDQoFc3RhdGUYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIQCghvcmlnaW5hbBgGIAEoCRIPCgd3YXJuaW5nGAggASgJEhQKDGxhdGVfY2hhbmdlcxgJIAMoCTJfCgxQbGFjZVNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZVBsYWNlc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlUGxhY2VzUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.SettlePlacesRequest
@@ -22,7 +22,7 @@ export type SettlePlacesRequest = Message<"hypercore.v1.SettlePlacesRequest"> & 
   application: string;
 
   /**
-   * Also waits for the search for late_changes, which visits all files.
+   * Also waits until shells are shut out of the originals and their last edits are carried over, which visits all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -66,11 +66,6 @@ export type PlaceStatus = Message<"hypercore.v1.PlaceStatus"> & {
    * @generated from field: string volume = 2;
    */
   volume: string;
-
-  /**
-   * @generated from field: string subpath = 3;
-   */
-  subpath: string;
 
   /**
    * "pending" (the path still has the original), "live", or "away" (every access fails).

@@ -1,4 +1,4 @@
-/** What the programs of a machine see of a folder in place, whatever happens to its volume: a part of `make test-long NAME=mirrors`. */
+/** What the programs of a machine see of a covered folder, whatever happens to its volume: a part of `make test-long NAME=mirrors`. */
 import assert from "node:assert/strict";
 import { RootAccess } from "../../../agent/node/root_access.ts";
 import { FAILS, OpenShell, shell } from "../../../runtime/places/testing.ts";
@@ -14,11 +14,11 @@ services:
     image: ${BASE_IMAGE}
     command: [sh, -c, "trap exit TERM; while :; do sleep 0.2; done"]
     restart: always
-    volumes: [{ type: volume, source: files, target: /data, volume: { subpath: part } }]
+    volumes: [{ type: volume, source: files, target: /data }]
 volumes: { files: { name: ${VOLUME} } }
 `;
 
-Deno.test("a folder in place is live or fails, and loses no write of its machine", async (t) => {
+Deno.test("a covered folder is live or fails, and loses no write of its machine", async (t) => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan", ...await vmFlags()] });
   const { agents, lan } = cluster,
     [home] = agents,
@@ -46,7 +46,7 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
     "root's consent shows the live files, whose setuid bits have no effect",
     async () => {
       await inside("echo 1 >notes; busybox chown 33:33 notes; busybox chmod u+s notes");
-      await new RootAccess(home.dataDir, "site").allowInPlace([{ path, volume: VOLUME, subpath: "part" }]);
+      await new RootAccess(home.dataDir, "site").allowInPlace([{ path, volume: VOLUME }]);
       const { text } = await home.call("hypercore.v1.PlaceService/Settle", { application: "site" });
       assert.equal(JSON.parse(text).places[0].state, "live", text);
       assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 4644");
@@ -67,9 +67,11 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
 
   const restore = async () => {
     await home.ok("backup", "site");
-    await user.run(`echo mistake >>${path}/notes`);
+    await user.run(`cd ${path}; echo mistake >>notes`);
     await home.ok("restore", "site");
     await untilNotes("1 2");
+    assert.match(await user.run("cat notes"), /No such file|Input\/output error/);
+    assert.equal(await user.run("cd .; xargs <notes"), "1 2");
   };
   await step(t, "the path follows a restore", restore);
 

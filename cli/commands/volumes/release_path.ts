@@ -1,0 +1,39 @@
+import { resolve } from "node:path";
+import { RootAccess } from "../../../agent/node/root_access.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { PlaceService } from "../../../proto/gen/hypercore/v1/place_pb.ts";
+import { placeMounts } from "../../../runtime/volumes/place_mounts.ts";
+import { connectApi } from "../../client/mod.ts";
+import { enteredFolder } from "../../compose/in_place.ts";
+import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/mod.ts";
+import { isRootOnNode } from "../apps/mounts/root.ts";
+
+/**
+ * Removes the path of a covered folder whose volume will not return, because this node is a former home, or the volume was given up.
+ * Deletes no data. Returns false for any other path. Throws {@linkcode CommandError}.
+ */
+export async function releaseDeadPath(
+  given: string,
+  { options, io }: { options: ClientOptions; io: Io },
+): Promise<boolean> {
+  const failing = Deno.build.os === "linux" ? placeMounts().filter(({ cover }) => !cover) : [];
+  const found = enteredFolder(resolve(io.cwd(), given), failing);
+  if (found?.rest !== "") return false;
+  const { path, application } = found;
+  const action = `Cannot release ${printable(path, Infinity)}`;
+  const api = connectApi(options, io);
+  const fail = api.failure(action);
+  const { home, nodeId } = await api.client(AppService).getFolders({ application }).catch(fail);
+  if (home?.nodeId === nodeId && home.folders.some(({ folder, holder }) => folder!.path === path && holder)) {
+    return false;
+  }
+  if (!isRootOnNode({ options, io })) {
+    throw new CommandError(`${action}: run this as root, without --api, --context and --token`);
+  }
+  await new RootAccess(options.dataDir, application).endPlace(path).catch(fail);
+  await api.client(PlaceService).settle({ application }).catch(fail);
+  return true;
+}
