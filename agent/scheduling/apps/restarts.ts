@@ -2,6 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { setsLockKey } from "../moves/set_moves.ts";
 import { type Locks, patiently } from "../../cluster/state/locks.ts";
+import { preferredHome } from "../../spec/home_paths.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -72,8 +73,20 @@ export class Restarts {
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
     const troubles = troublesOf(store.revision(application, key)?.services ?? [], this.#observe(run));
-    const warnings = problem === undefined ? troubles.map(({ text }) => text) : [];
+    const warnings = problem === undefined
+      ? [...troubles.map(({ text }) => text), ...this.#unseenEdits(run)]
+      : [];
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
+  }
+
+  /** Returns a warning for each restarted replica that has copies of its project's files. People restart to apply an edit. */
+  #unseenEdits(run: Run): string[] {
+    return [...this.#observe(run).instances].flatMap(([id, { nodeName, workload: { sourceRequest } }]) => {
+      const home = sourceRequest && preferredHome(sourceRequest);
+      if (!run.generations.has(id) || home === undefined || home === nodeName) return [];
+      const { service } = sourceRequest!.replica!;
+      return `"${service}" runs on ${nodeName} with the files of the last deploy; to apply edits, run "hypercore up" on ${home}`;
+    });
   }
 
   #plan(run: Run): RestartStep[] {

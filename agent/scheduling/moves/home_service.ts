@@ -57,9 +57,9 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
 }
 
 /** Returns the end of an application's change as something to wait for; undefined without one. */
-async function changeOf(
+export async function changeOf(
   application: string,
-  { apps, locks }: HomeServiceOptions,
+  { apps, locks }: Pick<HomeServiceOptions, "apps" | "locks">,
 ): Promise<string | undefined> {
   // Not kept, because a long move would then refuse all deploys.
   for (const key of [`app/${application}`, `app-copy/${application}`]) {

@@ -26,6 +26,7 @@ import { Failback, type FailbackOptions } from "./failback.ts";
 import { handOver } from "./hand_over.ts";
 import { homeService, type HomeServiceOptions } from "./home_service.ts";
 import { Mover } from "./mover.ts";
+import { ReplicaFailback, type ReplicaFailbackOptions } from "./replica_failback.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
 import { transferService } from "./transfer_service.ts";
@@ -155,12 +156,20 @@ export function openMoves(
   };
 }
 
-/** Brings volumes back whose home this node is, and sends others to theirs. */
-export function openFailback(options: FailbackOptions & HomeServiceOptions): Feature {
+/** Brings volumes and replicas back whose home this node is, and sends others to theirs. */
+export function openFailback(
+  options: FailbackOptions & ReplicaFailbackOptions & HomeServiceOptions,
+): Feature {
   const failback = new Failback(options);
+  const replicas = new ReplicaFailback(options);
   return {
-    start: () => failback.start(),
-    [Symbol.asyncDispose]: () => failback[Symbol.asyncDispose](),
+    start() {
+      failback.start();
+      replicas.start();
+    },
+    async [Symbol.asyncDispose]() {
+      await Promise.all([failback[Symbol.asyncDispose](), replicas[Symbol.asyncDispose]()]);
+    },
     peerApis: [peerApi(HomeService, { methods: homeService(options) })],
   };
 }
