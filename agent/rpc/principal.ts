@@ -120,9 +120,3 @@ export function clientOfCall(headers: Headers): string | undefined {
   const name = headers.get(HEADER);
   return name !== null && NAME.test(name) ? name : undefined;
 }
-
-/** Reports whether the client of a call has the role admin. */
-export function isAdmin(context: HandlerContext): boolean {
-  const principal = context.values.get(CLIENT)?.principal;
-  return principal !== undefined && hasRole(principal, "admin");
-}

@@ -201,7 +201,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     listBuilds({ application }, context) {
       const deployed = rollouts.store.releases(application).map(({ service }) => service!);
-      return { digests: options.imageChoice.builds(application, { deployed, isAdmin: isAdmin(context) }) };
+      return {
+        digests: options.imageChoice.builds(application, {
+          deployed,
+          isAdmin: isAdmin(context.values.get(CLIENT)?.principal),
+        }),
+      };
     },
     pull(request, context) {
       checkAppName(request.application, `pull for "${request.application.slice(0, 64)}"`);

@@ -68,7 +68,7 @@ export function imageService(
       const loaded =
         await (scope
           ? scoped.load(data, { ...options, scope })
-          : images.load(data, { ...options, isFromAdmin: isAdmin(context) }));
+          : images.load(data, { ...options, isFromAdmin: isAdmin(context.values.get(CLIENT)?.principal) }));
       return { images: loaded.map(imageMessage) };
     },
     async findBlobs({ digests }, context) {
