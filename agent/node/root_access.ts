@@ -5,6 +5,7 @@ import {
   Allowlist,
   entryFor,
   parseAllowance,
+  pathEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -14,10 +15,10 @@ import { PlaceTransitions, type Remains } from "../../runtime/places/transitions
 import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
-import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { allowedFolder, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
-import { removeAll } from "../../runtime/lib/files.ts";
+import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { PlaceMounts } from "../../runtime/places/mod.ts";
 
@@ -44,20 +45,38 @@ export class RootAccess {
 
   /**
    * Returns the entry that the allowlist lacks for a mount; undefined if it lacks none. Also undefined for what takes more than a
-   * question: a path behind a workload's link, and one with the cluster's keys.
+   * question: a path behind a workload's link, and one with the cluster's keys. With `allowsSetuid`, a path without links that
+   * is written also needs to be free of the setuid filter.
    */
   async missingEntry(
-    mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean },
+    mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean; allowsSetuid?: boolean },
   ): Promise<string | undefined> {
     const wanted = { source: mount.source, isReadOnly: mount.readOnly, createsSource: mount.createSource };
-    const [entry] = await missingEntries([wanted], this.#paths()).catch((error) => {
-      if (error instanceof RuntimeError) return [];
-      throw error;
-    });
+    const unfiltered = { path: mount.source, access: "suid" as const };
+    const isFiltered = mount.allowsSetuid && !mount.readOnly && !allowedFolder(unfiltered, this.#paths());
+    const [entry] = isFiltered
+      ? [pathEntry(unfiltered)]
+      : await missingEntries([wanted], this.#paths()).catch((error) => {
+        if (error instanceof RuntimeError) return [];
+        throw error;
+      });
     if (entry === undefined) return undefined;
     const path = subjectOf(entry);
     const keysDir = await Deno.realPath(this.dataDir);
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
+  }
+
+  /** Returns the paths of this node to which some workloads may write. */
+  writablePaths(): AllowedPath[] {
+    return this.#paths().filter(({ access }) => access !== "ro");
+  }
+
+  /** Creates a folder with its parents, durably, unless something is at its path. Throws for a symbolic link on the way. */
+  async createPath(path: string): Promise<void> {
+    using root = openWithoutLinks("/");
+    using _created = root.openOrCreate(path.slice(1));
+    using parent = openWithoutLinks(dirname(path));
+    await syncDirectory(parent.path);
   }
 
   /**

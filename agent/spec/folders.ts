@@ -66,18 +66,27 @@ export function commonFolder(paths: readonly string[], others: readonly string[]
 }
 
 /**
- * Returns the name or id of the node that a request names, directly or by a constraint. Only this lets a workload leave the node
- * with its pinned folders.
+ * Returns the name or id of the node that a request names, directly, by a constraint or by a real path. Only this lets a workload leave
+ * the node with its pinned folders.
  */
 export function namedNode(
-  { node, constraints }: Pick<VmSpawnRequest, "node" | "constraints">,
+  { node, constraints, mounts }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts">,
 ): string | undefined {
   return node ||
-    constraints.map((text) => /^node\.(?:name|id)\s*=(?!~)\s*(.+)$/.exec(text.trim())?.[1]).find(Boolean);
+    constraints.map((text) => /^node\.(?:name|id)\s*=(?!~)\s*(.+)$/.exec(text.trim())?.[1]).find(Boolean) ||
+    pinnedHome({ mounts });
+}
+
+/** Returns the name of the node whose real paths keep a workload there; undefined if it has none. See `Mount.home`. */
+export function pinnedHome({ mounts }: Mounting): string | undefined {
+  return mounts.find((mount) => mount.home !== "" && isPinned(mount))?.home;
 }
 
 /** Returns how a workload gets to another node despite its pinned folders, for error messages. */
-export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string {
+export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" | "mounts">): string {
+  if (pinnedHome({ mounts }) !== undefined) {
+    return 'to use another node, copy the project with its data there and run "hypercore up" in it as root';
+  }
   const choice = replica === undefined
     ? "spawn it with --node NODE"
     : 'deploy it with the placement constraint "node.hostname == NODE"';

@@ -90,6 +90,8 @@ export interface Reach {
   name: string;
   /** Where symbolic links lead a `folder` or `device` on the nodes; absent without links. A `file` has its target as its name. */
   targets?: string[];
+  /** One of these links that a workload may have made. */
+  untrustedLink?: string;
   /** Keys of the Compose files, or variable files, that use it. */
   usedBy: string[];
 }

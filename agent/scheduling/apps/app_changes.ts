@@ -120,6 +120,8 @@ export interface ChangeOptions extends OnBehalf {
   scope?: Scope;
   /** Only for a deployment. */
   takeOver?: TakeOver;
+  /** See `DeployRequest`. */
+  pendingPaths?: readonly string[];
   /** Whether it is only a dry run if it has `Change.conversions`. These can take hours, so they run without the lock. */
   convertsFirst?: boolean;
 }
@@ -372,7 +374,6 @@ export class AppChanges {
     try {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
       const folders = new AppFolders(this.#options).of(name);
-      const releases = folders.sent.length > 0 ? this.#options.store.releases(name) : [];
       const { store, nodeId, nodeName } = this.#options;
       const isDeployed = store.record(name)?.isRemoving === false;
       const present = isDeployed ? servicesOf(this.#current(name, `deploy "${name}"`)!) : [];
@@ -381,9 +382,6 @@ export class AppChanges {
         nodeId,
         isDeployed,
         folders: { ...folders, updatedImages: withPresentImages(folders.updatedImages, present) },
-        files: releases.flatMap(({ service }) =>
-          service!.template!.files.map((file) => ({ service: service!.name, file }))
-        ),
         homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
       });
     } finally {

@@ -95,10 +95,10 @@ export class AppFolders {
     for (const each of given.volumes) checkFolder(each, { application, action, before });
     const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
     const volumes = [...kept, ...given.volumes];
-    if (volumes.length + given.excluded.length + given.sent.length > MAX_FOLDERS) {
+    if (volumes.length + given.excluded.length > MAX_FOLDERS) {
       throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
     }
-    return create(AppFoldersSchema, { ...before, excluded: given.excluded, sent: given.sent, volumes });
+    return create(AppFoldersSchema, { ...before, excluded: given.excluded, volumes });
   }
 }
 

@@ -93,6 +93,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         services,
         recreated,
         takeOver,
+        pendingPaths,
       },
       context,
     ) {
@@ -107,6 +108,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         only: services,
         recreated,
         takeOver,
+        pendingPaths,
         pullPolicy,
         keepsBuilds,
         backup,

@@ -396,13 +396,14 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "application backup"),
         ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
         pullPolicy: "free",
-        takeOver: "refused",
+        ...all("refused", "takeOver pendingPaths"),
       }),
       rules(ApplicationSchema, {
         merge: "nested",
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents sources project"),
         ...all("refused", "folders home trustsTokens"),
+        wantsCopies: "free",
       }),
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),

@@ -53,6 +53,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   signal?: AbortSignal;
   isDryRun?: boolean;
   takeOver?: TakeOver;
+  /** See `DeployRequest`. */
+  pendingPaths?: readonly string[];
   /** By service name, the name of the node whose folders are about to be copied into its volumes. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if a mirrored, covered project is deployed or rolled back. */
@@ -127,6 +129,7 @@ export class Preflight {
           const { room, warnings } = await this.#survey(nodeId, {
             ...turnover,
             vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
+            pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
             signal: subject.signal,
           });
           if (room !== undefined) rooms.set(nodeId, room);
@@ -301,14 +304,19 @@ export class Preflight {
   /** Asks a node, and excludes it for the replicas that it refuses. `room` is absent if it does not answer. */
   async #survey(
     nodeId: string,
-    options: Turnover & { vacatedPorts: readonly number[]; signal?: AbortSignal },
+    options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
   ): Promise<{ room?: Room; warnings: string[] }> {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
     const requests = services.map(([{ eligibility }]) =>
       withoutPorts(withoutSecrets(eligibility.request), options.vacatedPorts)
-    );
+    ).map((request) => ({
+      ...request,
+      mounts: request.mounts.filter(({ type, source }) =>
+        type !== "bind" || !options.pendingPaths?.includes(source)
+      ),
+    }));
     try {
       const answer = await this.#ask(nodeId, { ...options, requests });
       const warnings: string[] = [];

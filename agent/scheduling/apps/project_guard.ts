@@ -61,7 +61,7 @@ export class ProjectGuard {
 
   /** Returns the record after a deployment. `services` are all that the application then has, with their final mounts. */
   afterDeploy(
-    { home: from, trustsTokens }: Application,
+    { home: from, trustsTokens, wantsCopies }: Application,
     { folders, client, action, services, isChosen }: Asking & {
       services: readonly Service[];
       isChosen: (service: string) => boolean;
@@ -69,7 +69,7 @@ export class ProjectGuard {
   ): AppFolders {
     if (!isRoot(client)) {
       checkMounts(services, { ...this.#options, folders, action });
-      return folders;
+      return { ...folders, wantsCopies };
     }
     const { nodeId, nodeName } = this.#options;
     const others = services.filter(({ name }) => !isChosen(name));
@@ -83,6 +83,7 @@ export class ProjectGuard {
     const next = {
       ...folders,
       rootMounts,
+      wantsCopies,
       home: from?.folder ? { ...from, node: nodeName, nodeId } : undefined,
       hadRealPaths: folders.hadRealPaths || (from !== undefined && rootMounts.length > 0),
       trustsTokens: trustsTokens ?? folders.trustsTokens,

@@ -1,7 +1,14 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderRecord } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { commonFolder, howToLeave, namedNode, nodeSetting, pinnedFolders } from "../../spec/folders.ts";
+import {
+  commonFolder,
+  howToLeave,
+  namedNode,
+  nodeSetting,
+  pinnedFolders,
+  pinnedHome,
+} from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
 
@@ -50,6 +57,13 @@ export function chooseByFolders<N extends NodeAttributes>(
   const user = folderUser(request);
   const siblings = request.onePerNode ? uses.filter((use) => isSibling(use, user)) : [];
   const free = candidates.filter(({ id }) => !siblings.some(({ nodeId }) => nodeId === id));
+  const home = pinnedHome(request);
+  if (home !== undefined) {
+    const allowed = free.filter(({ name }) => name === home);
+    const reason = `"${paths[0]}" is a path of "${home}"`;
+    if (allowed.length > 0) return { allowed, preferred: [], reason };
+    throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
+  }
   if (namedNode(request) !== undefined) return { allowed: free, preferred: [] };
   // Replicas that shared a node before they got one each leave it to the first.
   const homes = homesOf(request, options).filter(({ nodeId }) =>

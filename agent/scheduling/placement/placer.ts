@@ -26,7 +26,7 @@ import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { pinnedFolders, pinnedHome } from "../../spec/folders.ts";
 import { preferredHome } from "../../spec/home_paths.ts";
 import { checkPinnedImage } from "../../spec/host_privileges.ts";
 import { invalid } from "../../spec/invalid.ts";
@@ -327,7 +327,10 @@ export class Placer {
     const tiers = choice
       ? [choice.preferred]
       : volumes.preferred(request, all, { isMove: options.dataFrom !== undefined });
-    const homeName = preferredHome(request);
+    // The first service of a group decides where the others can run.
+    const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
+    const homeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean) ??
+      preferredHome(request);
     const home = allowed.filter(({ name }) => name === homeName);
     const preferred = [home, ...tiers].map((tier) => tier.filter((node) => allowed.includes(node))).filter((
       tier,

@@ -41,7 +41,7 @@ export async function buildServices(given: readonly string[], flags: BuildOption
     reaches: project.reaches.filter(matters),
     ownIfNew: project.ownIfNew.filter(matters),
   };
-  const consent = await Consent.of({ project: reaching, options, api, action, io });
+  const consent = await Consent.of({ project: reaching, api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);
   consent.checkLinks(action);

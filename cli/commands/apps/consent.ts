@@ -7,7 +7,6 @@ import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { ask, type Paragraph } from "./question.ts";
-import { withLinkTargets } from "./mounts/link_targets.ts";
 import { realPath } from "../../compose/reaches.ts";
 import { CommandError } from "../../exit.ts";
 
@@ -33,10 +32,8 @@ export class Consent {
     readonly reaches: readonly PlannedReach[],
   ) {}
 
-  /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name and the paths of nodes. */
-  static async of(deployment: Parameters<typeof withLinkTargets>[0]): Promise<Consent> {
-    const { api, io } = deployment;
-    const project = { ...deployment.project, reaches: await withLinkTargets(deployment) };
+  /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name. */
+  static async of({ project, api, io }: { project: Project; api: Api; io: Io }): Promise<Consent> {
     const given = await readConsent(project, io);
     const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
     const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
@@ -56,9 +53,31 @@ export class Consent {
   }
 
   get paragraph(): Paragraph {
+    return this.#paragraphOf(this.reaches);
+  }
+
+  /** The same for a plan that has a row for each mounted path. */
+  get paragraphBesidePaths(): Paragraph {
+    return this.#paragraphOf(this.reaches.filter(({ kind }) => kind !== "folder"));
+  }
+
+  /** Throws {@linkcode CommandError} if `--yes` would let a workload choose what is mounted, by a link that it has made. */
+  refuseBlindYes({ options, action }: { options: { yes?: true }; action: string }): void {
+    const found = this.reaches.find(({ isNew, untrustedLink }) => isNew && untrustedLink !== undefined);
+    if (found === undefined || !options.yes) return;
+    throw new CommandError(printable(
+      `${action}: ${found.untrustedLink} is a symbolic link that a workload may have made, and leads a mount to ${
+        found.targets![0]
+      }; ` +
+        "if you want that, mount that path itself, or agree at a terminal without --yes",
+      Infinity,
+    ));
+  }
+
+  #paragraphOf(reaches: readonly PlannedReach[]): Paragraph {
     const isTaken = this.reaches.some(({ kind }) => kind === "application");
     return {
-      text: reachesText(this.reaches),
+      text: reachesText(reaches),
       needsConsent: this.isNeeded,
       alternative: isTaken ? "-p NAME selects the application" : undefined,
     };

@@ -39,7 +39,9 @@ import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { planHome } from "./mounts/home.ts";
-import { isRootOnNode } from "./mounts/root.ts";
+import { chooseKind } from "./mounts/choice.ts";
+import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
+import { allowPaths, createPaths } from "./mounts/real_paths.ts";
 import { knownFolders, readSettled } from "./mounts/known_folders.ts";
 import {
   awaitCovers,
@@ -48,10 +50,10 @@ import {
   stopUsers,
   withdrawUnusedConsents,
 } from "./mounts/covering.ts";
-import { planMounts } from "./mounts/mod.ts";
+import { pendingPaths, planMounts } from "./mounts/mod.ts";
 import type { Planned } from "./planned.ts";
 import { NotePrinter } from "./notes.ts";
-import { ask } from "./question.ts";
+import { ask, textOf } from "./question.ts";
 import { readProject } from "./read_project.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
@@ -123,13 +125,17 @@ async function deploymentOf(
   if (options.fromDocker) checkMove({ ...command, project });
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
-  project.application.home = planHome({ ...command, project, known, action });
+  const kind = chooseKind({ ...command, project, known, action });
+  project.application.wantsCopies = kind.options.inPlace === false;
+  project.application.home = planHome({ ...command, ...kind, project, known, action });
   project.application.trustsTokens = options.trustTokens;
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
-  const isAtHome = options.inPlace !== false && isRootOnNode(command);
-  const deployment = { ...command, project, known, isAtHome, isDryRun, action, notes };
-  return { ...deployment, options: { ...options, backup: options.backup ?? await offerBackup(deployment) } };
+  const deployment = { ...command, ...kind, project, known, isDryRun, action, notes };
+  return {
+    ...deployment,
+    options: { ...kind.options, backup: options.backup ?? await offerBackup(deployment) },
+  };
 }
 
 /** Makes a dry run. Returns the exit code. */
@@ -150,7 +156,13 @@ async function carryOut(plans: readonly Planned[], journal: CommandJournal): Pro
   let code: number = exitCode.failed;
   try {
     for (const task of tasks) await task.accept?.();
-    await fillVolumes(await checkAll(plans));
+    await using allowed = new AsyncDisposableStack();
+    for (const each of plans) allowed.defer(await allowPaths(each.mounts.allowances, each));
+    const checked = await checkAll(plans);
+    for (const each of plans) await createPaths(each.mounts.missing, each);
+    await fillVolumes(checked);
+    // From here on, replicas that need them may outlast a failure.
+    allowed.move();
     code = await rollOutAll(plans);
   } finally {
     if (code !== exitCode.ok) await undo(plans, journal);
@@ -215,28 +227,37 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned>
       sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
     },
   }));
-  const mounts = await planMounts({ ...deployment, pathsInDocker: () => pathsInDocker(deployment, joint) });
+  const { mounts, cover } = await planMounts({
+    ...deployment,
+    pathsInDocker: () => pathsInDocker(deployment, joint),
+  });
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
   const consent = await Consent.of(deployment);
+  consent.refuseBlindYes(deployment);
+  const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
   const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
   const tasks: DeployTask[] = [
     {
       request: { keepsBuilds: options.build === false && !options.fromDocker },
-      paragraph: consent.isNeeded || options.verbose || options.dryRun ? consent.paragraph : undefined,
+      paragraph: consent.isNeeded || options.verbose || options.dryRun
+        ? consent.paragraphBesidePaths
+        : undefined,
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
       accept: () => checkLinks().then(() => consent.remember(io)),
       prepare: checkLinks,
     },
     ...await planCopyRecord(seeds, deployment),
-    ...mounts.tasks,
+    { paragraph: pathsParagraph(paths, project), json: paths.length > 0 ? { paths } : {} },
+    { paragraph: cover.paragraph },
+    { paragraph: mounts.sharing },
     ...move ? [describeMove(move)] : [],
     httpsOffer(deployment),
   ];
-  return { ...deployment, tasks, cover: mounts.cover, move };
+  return { ...deployment, tasks, mounts, cover, move };
 }
 
 /** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
@@ -257,7 +278,7 @@ async function confirm(plans: readonly Planned[], deployment: Deployment): Promi
   ]);
   if (paragraphs.some(({ needsConsent }) => needsConsent) && !isDryRun && !options.yes) {
     await ask(paragraphs, deployment);
-  } else if (!options.json) await io.out(paragraphs.map(({ text }) => text).join(""));
+  } else if (!options.json) await io.out(textOf(paragraphs));
 }
 
 type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
@@ -290,7 +311,6 @@ async function fillVolumes(all: readonly Checked[]): Promise<void> {
   await stopDocker(moves, interrupt);
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
-  for (const task of tasks) await task.fill?.();
   for (const preparation of all) {
     const { seeds } = neededBy(preparation.services, preparation.project);
     if (seeds.length === 0) continue;
@@ -301,7 +321,7 @@ async function fillVolumes(all: readonly Checked[]): Promise<void> {
 
 /** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
 async function checkAndBuild(deployment: Planned, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
-  const { project, tasks, cover, move, services, options, isDryRun, notes } = deployment;
+  const { project, tasks, mounts, cover, move, services, options, isDryRun, notes } = deployment;
   const { seeds, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
@@ -310,7 +330,7 @@ async function checkAndBuild(deployment: Planned, { interrupt, room }: { interru
   }
   const folders = [...cover.folders, ...move ? volumeFolders(move) : []];
   const changesData = seeds.length + builds.length > 0 || move !== undefined ||
-    tasks.some(({ record, fill }) => record ?? fill);
+    mounts.missing.length + mounts.allowances.length > 0 || tasks.some(({ record }) => record);
   if (folders.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
@@ -319,6 +339,7 @@ async function checkAndBuild(deployment: Planned, { interrupt, room }: { interru
     pullPolicy: options.pull,
     copies: options.copies,
     ...fieldsOf(tasks),
+    pendingPaths: pendingPaths(mounts, { isDryRun }),
     interrupt,
   };
   const volumeNodes = await validate(preparation);
@@ -345,7 +366,7 @@ async function rollOutAll(plans: readonly Planned[]): Promise<number> {
 
 /** Calls `AppService.Deploy`, and follows the rollout. Returns the exit code. */
 function rollOut(
-  { project: { application }, tasks, services, recreated, options, isDryRun, action, notes, api, io }:
+  { project: { application }, tasks, mounts, services, recreated, options, isDryRun, action, notes, api, io }:
     Planned,
 ): Promise<number> {
   const { backup, copies, pull: pullPolicy, json } = options;
@@ -357,6 +378,7 @@ function rollOut(
     copies,
     pullPolicy,
     dryRun: isDryRun,
+    pendingPaths: isDryRun ? pendingPaths(mounts, { isDryRun }) : [],
     ...fieldsOf(tasks),
   };
   return followRollout({

@@ -73,6 +73,9 @@ export interface Deployment {
   io: Io;
 }
 
+/** What the mounts of a deployment or job depend on. */
+export type Mounting = Omit<Deployment, "isDryRun" | "notes" | "journal">;
+
 /** What selects the files of a project. */
 export type ProjectSource = Pick<Deployment, "options" | "io">;
 
@@ -92,7 +95,6 @@ export interface DeployTask {
   record?(interrupt: Interrupt): Promise<void>;
   /** Does what takes long and needs no downtime, after the builds. */
   prepare?(): Promise<void>;
-  fill?(): Promise<void>;
   /** Runs after all rollouts have succeeded. */
   finish?(): Promise<void>;
   /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */

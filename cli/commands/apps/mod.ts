@@ -171,9 +171,11 @@ function deployCommand(program: Command, name: "up" | "deploy") {
     )
     .addOption(onlyFlag(new Option("--no-trust-tokens", "leave those services to the role admin again")))
     .addOption(
-      onlyFlag(new Option("--in-place", "keep the live files of its folders at their paths on this node")),
+      onlyFlag(new Option("--in-place", "mount the project's real paths (default for root on a node)")),
     )
-    .addOption(onlyFlag(new Option("--no-in-place", "decline or end that; the data stays in the cluster")))
+    .addOption(
+      onlyFlag(new Option("--no-in-place", "copy them instead, as from another machine; is remembered")),
+    )
     .addOption(
       onlyFlag(
         collected(

@@ -18,6 +18,8 @@ export interface Preparation extends FolderOptions, DeployFields {
   /** Names of the services that are deployed; none for all. */
   services?: string[];
   copies?: number;
+  /** See `DeployRequest`. */
+  pendingPaths?: string[];
   notes: NotePrinter;
   io: Io;
 }
@@ -59,6 +61,7 @@ export async function validate(
           copies,
           takeOver,
           onlyConverts,
+          pendingPaths: preparation.pendingPaths,
           dryRun: !onlyConverts,
         },
         call,

@@ -9,7 +9,6 @@ import { Consent } from "./consent.ts";
 import { selectServices } from "./deploy.ts";
 import { readProject } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
-import { useDeployedFolders } from "./mounts/mod.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",
@@ -32,9 +31,9 @@ export async function pull(
   );
   const api = connectApi(options, io);
   const action = `Cannot pull the images of "${application}"`;
-  await useDeployedFolders(project, { api, action, options, io });
   // The name of an image can carry a variable to a registry.
-  const consent = await Consent.of({ project, options, api, action, io });
+  const reaches = project.reaches.filter(({ kind }) => kind !== "folder");
+  const consent = await Consent.of({ project: { ...project, reaches }, api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);
   using interrupt = untilInterrupted(io);

@@ -1,12 +1,15 @@
 import { CommandError, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import type { Io } from "../../io.ts";
+import { formatLines } from "../../output/mod.ts";
 
 /** A part of the one question that a deployment asks. */
 export interface Paragraph {
   /** Whole lines. Those that need consent begin with `!`. */
   text: string;
   needsConsent: boolean;
+  /** Sentences that hold for many items or projects. Each is printed once, after all paragraphs. */
+  general?: readonly string[];
   /** Whether the consent holds for this deployment only. */
   isOnce?: boolean;
   /** Another way out than `--yes`, for the error without a terminal, such as "-p NAME selects the application". */
@@ -18,11 +21,11 @@ export async function ask(
   paragraphs: readonly Paragraph[],
   { action, io }: { action: string; io: Io },
 ): Promise<void> {
-  await io.err(paragraphs.map(({ text }) => text).join(""));
+  await io.err(textOf(paragraphs));
   if (!io.stdinIsTerminal) {
     throw new UsageError(
       `${action}: it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them` +
-        paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : "").join(""),
+        [...new Set(paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : ""))].join(""),
     );
   }
   const lasts = paragraphs.some(({ needsConsent, isOnce }) => needsConsent && !isOnce);
@@ -31,4 +34,10 @@ export async function ask(
   ) {
     throw new CommandError(`${action}: nothing was changed`);
   }
+}
+
+/** Returns the lines of a plan. */
+export function textOf(paragraphs: readonly Paragraph[]): string {
+  const general = new Set(paragraphs.flatMap(({ general = [] }) => general));
+  return paragraphs.map(({ text }) => text).join("") + formatLines([...general]);
 }

@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
   type VmSpawnResponse,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ApplicationSchema, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
@@ -18,13 +18,19 @@ import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { Consent } from "./consent.ts";
 import { deployProject, neededBy, selectServices } from "./deploy.ts";
 import { readProject } from "./read_project.ts";
-import type { DeployOptions } from "./deployment.ts";
+import type { DeployOptions, Mounting } from "./deployment.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { planHome } from "./mounts/home.ts";
 import { knownFolders } from "./mounts/known_folders.ts";
-import { useDeployedFolders } from "./mounts/mod.ts";
+import { bindsOf } from "./mounts/binds.ts";
+import { chooseKind } from "./mounts/choice.ts";
+import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
+import { nodePathOf } from "./mounts/path_reaches.ts";
+import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
+import { allowPaths, createPaths } from "./mounts/real_paths.ts";
+import { ask } from "./question.ts";
 import { NotePrinter } from "./notes.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
@@ -50,36 +56,33 @@ export async function startServiceJob(
   // Standard output belongs to the job.
   const io = { ...streams, out: streams.err };
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
-  const project = await readProject({ ...options, services: [name] }, io);
-  const { application } = project;
-  const action = `Cannot run "${application.name}/${name}"`;
-  if (isRootOnNode({ options, io })) {
-    const job = selectServices(application, [name]).map((each) => ({
-      ...each,
-      template: withFlags(each.template!, flags),
-    }));
-    await refuseDockerWriters([...application.services, ...job], { project, options, action, io });
-  }
-  checkChoices(
-    application.services.map((each) =>
-      each.name === name ? { ...each, template: withFlags(each.template!, flags) } : each
-    ),
-    options,
-  );
-  const known = await knownFolders(project, { api, action });
-  application.home = planHome({ project, known, services: [], options, action, io, isJob: true });
-  await useDeployedFolders(project, { api, action, options, io });
-  const consent = await Consent.of({ project, options, api, action, io });
-  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
-  await consent.remember(io);
-  const [service] = selectServices(application, [name]);
-  const dependencies = options.deps ? withDependencies(application.services, [name]).slice(1) : [];
+  const read = await readProject({ ...options, services: [name] }, io);
+  const action = `Cannot run "${read.application.name}/${name}"`;
+  const dependencies = options.deps ? withDependencies(read.application.services, [name]).slice(1) : [];
+  const [listed] = selectServices(read.application, [name]);
   // The application gets a new service without replicas, so that it owns the job's volumes.
-  service.isDisabled = true;
-  service.dependsOn = service.dependsOn.map((each) => ({ ...each, optional: true }));
-  if (await provide(project, { name, dependencies, action, options, api, io }) !== exitCode.ok) {
+  listed.isDisabled = true;
+  listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
+  const known = await knownFolders(read, { api, action });
+  const command = { project: read, known, services: [name], options, action, api, io };
+  const kind = chooseKind(command);
+  const project = withJob(read, { name, flags, isAtHome: kind.isAtHome });
+  const { application } = project;
+  const mounting = { ...command, ...kind, project };
+  if (isRootOnNode(command)) await refuseDockerWriters(application.services, mounting);
+  checkChoices(application.services, options);
+  application.home = planHome({ ...mounting, services: [], isJob: true });
+  const mounts = await planJobMounts(mounting);
+  const consent = await askForJob(mounts, { ...mounting, flags });
+  await using allowed = new AsyncDisposableStack();
+  allowed.defer(await allowPaths(mounts.allowances, mounting));
+  const code = await provide(read, { name, dependencies, action, options, api, io });
+  // The dependencies may need the same paths.
+  allowed.move();
+  if (code !== exitCode.ok) {
     throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
   }
+  await createPaths(mounts.missing, mounting);
   using interrupt = untilInterrupted(io);
   consent.checkLinks(action);
   const needed = neededBy([name], project);
@@ -97,11 +100,8 @@ export async function startServiceJob(
     });
     await notes.summarize();
   }
-  const services = [{
-    ...service,
-    pullPolicy: options.pull ?? service.pullPolicy,
-    template: withFlags(service.template!, flags),
-  }];
+  const [service] = selectServices(application, [name]);
+  const services = [{ ...service, pullPolicy: options.pull ?? service.pullPolicy }];
   const sources = application.sources!;
   sources.localMounts = sources.localMounts.filter(({ target }) =>
     !flags.mounts?.some((each) => each.target === target)
@@ -114,6 +114,54 @@ export async function startServiceJob(
     .catch(api.failure(action, interrupt));
   await io.err(formatLines(job.warnings.map((text) => `warning: ${text}`)));
   return job;
+}
+
+/** Returns a copy of a project in which a service has the settings of flags. At home, their paths are this machine's, like the project's. */
+function withJob(
+  project: ComposeApplication,
+  { name, flags, isAtHome }: { name: string; flags: SpawnMessage; isAtHome: boolean },
+): ComposeApplication {
+  const application = clone(ApplicationSchema, project.application);
+  const [service] = selectServices(application, [name]);
+  service.template = withFlags(service.template!, flags);
+  const isGiven = (target: string) => flags.mounts?.some((each) => each.target === target);
+  const added = bindsOf([service]).filter(({ mount }) => isAtHome && isGiven(mount.target));
+  const localMounts = [
+    ...project.localMounts.filter((each) => each.service !== name || !isGiven(each.target)),
+    ...added.map(({ path, mount }) => ({
+      service: name,
+      target: mount.target,
+      path,
+      isReadOnly: mount.readOnly,
+      ownVolume: "",
+    })),
+  ];
+  return { ...project, application, localMounts };
+}
+
+/** Asks for what the files reach. The user has chosen the paths of flags, but not where a symbolic link leads them. */
+async function askForJob(
+  mounts: MountPlan,
+  { flags, ...job }: Mounting & { flags: SpawnMessage },
+): Promise<Consent> {
+  const { project, services: [name], options, io } = job;
+  const typed = mounts.rows.filter((row) =>
+    row.mounts.every(({ service, target }) =>
+      service === name && flags.mounts?.some((each) => each.target === target)
+    )
+  );
+  const reaches = project.reaches.filter((reach) =>
+    reach.targets !== undefined || !typed.some(({ path }) => path === nodePathOf(reach))
+  );
+  const consent = await Consent.of({ ...job, project: { ...project, reaches } });
+  consent.refuseBlindYes(job);
+  if (!options.yes) {
+    const paths = shownPaths(mounts, { ...job, reaches: consent.reaches });
+    const paragraphs = [consent.paragraphBesidePaths, pathsParagraph(paths, project)];
+    if (paragraphs.some(({ needsConsent }) => needsConsent)) await ask(paragraphs, job);
+  }
+  await consent.remember(io);
+  return consent;
 }
 
 /** Deploys what the cluster lacks of a service and its dependencies, and starts stopped ones. Updates none. Returns an exit code. */

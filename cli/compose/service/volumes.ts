@@ -197,7 +197,8 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
     return mountFromNode({ ...entry, source: path }, draft);
   }
   if (draft.project.hasRealPaths && !TIME_ZONE_FILES.includes(path)) {
-    return addMount(draft, entry, { type: "bind", source: path, ...entry.bind });
+    addLocalMount(path, { entry, draft });
+    return mountFromNode({ ...entry, source: path }, draft);
   }
   const live = enteredFolder(path, draft.project.reaches.inPlace);
   if (live !== undefined) return mountInPlace(path, { live, entry, draft });
@@ -356,18 +357,10 @@ function isDevice(path: string, { section }: ServiceDraft): boolean {
 
 /** Bind-mounts a folder, file or socket of the service's node. */
 function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
-  const { item, source, bind } = entry;
-  if (!isPublicPath(source)) {
-    draft.project.notes.detail(item, nodeMountNote(source));
-  }
+  const { source, bind } = entry;
   // A folder in the place of a socket would keep its server from starting.
   const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
   addMount(draft, entry, { type: "bind", source, ...bind, createSource });
-}
-
-/** Returns the end of the note about a bind mount. */
-export function nodeMountNote(path: string): string {
-  return `it mounts ${printable(path)} from the node that runs the service`;
 }
 
 /** Sends a file with the application. If a service can write to it, it is the first content of a file in a volume. */

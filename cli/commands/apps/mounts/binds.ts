@@ -18,3 +18,8 @@ export function bindsOf(services: readonly Service[]): Bind[] {
       .map((mount) => ({ service, mount, path: posix.resolve("/", mount.source) }))
   );
 }
+
+/** Reports whether a mount's service is among those that a deployment names. One that names none deploys all. */
+export function isDeployed({ service }: Bind, { services }: { services: readonly string[] }): boolean {
+  return services.length === 0 || services.includes(service.name);
+}

@@ -137,7 +137,8 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
     'It cannot itself be renamed, "rsync -x" skips it, and every access fails while another node has the data.',
   ];
   return {
-    text: formatLines([...lines, ...folders.length > 0 ? general : []]),
+    text: formatLines(lines),
+    general: folders.length > 0 ? general : [],
     needsConsent: lines.length > 0,
     alternative: folders.length > 0 ? "--exclude-folder PATH leaves a folder as it is" : undefined,
   };

@@ -2,6 +2,7 @@
 
 import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { type CoverFacts, foldersToCover } from "./folders_to_cover.ts";
 
 /** A service's mount of a path, as the Compose file has it. */
 export interface PathMount {
@@ -12,17 +13,22 @@ export interface PathMount {
   readonly isReadOnly: boolean;
   /** Whether the path is relative, or lies in the project's folder. Other paths are those of a node, wherever `up` runs. */
   readonly isOfProject: boolean;
-  /** Whether the service asks for several or other nodes, with `deploy.replicas` above 1, `global` or `placement`. */
-  readonly isSpread: boolean;
+  /**
+   * The nodes that the service asks for: `several` by `deploy.replicas` or `placement`, `each` as a global one, and `other` if a replica
+   * cannot run on the called node.
+   */
+  readonly nodes: "any" | "several" | "each" | "other";
 }
 
 /** What the machine on which `up` runs has at a path. */
 export interface PathFacts {
   /** The path without symbolic links. */
   readonly realPath: string;
-  /** `other` is a socket, a device or a pipe. */
-  readonly type: "file" | "folder" | "absent" | "other";
-  /** Whether a revision can contain a copy of it. */
+  /** Where the symbolic links on the way are. */
+  readonly links: readonly string[];
+  /** `other` is a socket, a device or a pipe, and `away` lies in a covered folder whose volume is on another node. */
+  readonly type: "file" | "folder" | "absent" | "other" | "away";
+  /** Whether a revision can contain a copy that stands for it. */
   readonly isSmall: boolean;
 }
 
@@ -34,6 +40,8 @@ export interface MountFacts {
   readonly paths: ReadonlyMap<string, PathFacts>;
   /** Real paths of the folders that are covered. */
   readonly covered: readonly string[];
+  /** Absent if the command covers no further folder. */
+  readonly cover?: CoverFacts;
 }
 
 /** What becomes of a path. */
@@ -53,6 +61,10 @@ export interface PathRow {
   readonly isReadOnly: boolean;
   /** The covered folder that it lies in, for the kind `covered`. */
   readonly folder?: string;
+  /** Whether it is `real`, and services get the copy of the last deployment on other nodes. */
+  readonly hasCopy: boolean;
+  /** Why it is `real` although its services ask for copies or backups. */
+  readonly obstacle?: string;
   readonly mounts: readonly PathMount[];
 }
 
@@ -62,27 +74,42 @@ export interface PathRow {
  */
 export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): PathRow[] {
   const realPathOf = ({ path }: PathMount) => facts.paths.get(path)?.realPath ?? path;
-  const written = mounts.filter(({ isReadOnly }) => !isReadOnly).map(realPathOf);
-  const isReadOnly = (mount: PathMount) => !written.some((path) => overlaps(path, realPathOf(mount)));
-  const canBeSent = (mount: PathMount) => isReadOnly(mount) && facts.paths.get(mount.path)?.isSmall === true;
-  const getsCopies = ({ service, isSpread }: PathMount) =>
-    isSpread && mounts.filter((each) => each.service === service && each.isOfProject).every(canBeSent);
-  const folderOf = (mount: PathMount) => facts.covered.find((each) => isWithin(realPathOf(mount), each));
-  const kindOf = (mount: PathMount): PathRow["kind"] => {
-    if (mount.isOfProject && !facts.isAtHome) return isReadOnly(mount) ? "sent" : "filled";
-    if (mount.isOfProject && getsCopies(mount)) return "sent";
-    return folderOf(mount) === undefined ? "real" : "covered";
+  const related = (mount: PathMount) => mounts.filter((each) => overlaps(realPathOf(each), realPathOf(mount)));
+  const isReadOnly = (mount: PathMount) => related(mount).every((each) => each.isReadOnly);
+  const isSmall = (mount: PathMount) => isReadOnly(mount) && facts.paths.get(mount.path)?.isSmall === true;
+  const local = mounts.filter(({ path }) => facts.paths.has(path));
+  const copyOf = (mount: PathMount): "sent" | "filled" | undefined => {
+    const { service, nodes, isOfProject } = mount;
+    if (!facts.isAtHome) return !isOfProject ? undefined : isReadOnly(mount) ? "sent" : "filled";
+    if (nodes === "any") return undefined;
+    if (nodes === "several") {
+      return local.every((each) => each.service !== service || isSmall(each)) ? "sent" : undefined;
+    }
+    if (!isOfProject) return undefined;
+    if (isReadOnly(mount)) return "sent";
+    // Each replica of a global service gets a volume, unless that would leave a stale original.
+    const isAbsent = (each: PathMount) => each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
+    return related(mount).every(isAbsent) ? "filled" : undefined;
   };
-  return Array.from(Map.groupBy(mounts, (each) => `${kindOf(each)} ${each.path}`).values(), (group) => {
+  const copies = new Map(local.map((mount) => [mount, copyOf(mount)]));
+  const real = local.filter((mount) => copies.get(mount) === undefined);
+  const mounted = Array.from(Map.groupBy(real, realPathOf), ([path, all]) => ({
+    path,
+    isReadOnly: isReadOnly(all[0]),
+    services: all.map(({ service }) => service),
+  }));
+  const choice = facts.cover && foldersToCover(mounted, facts.cover);
+  const covered = [...facts.covered, ...choice?.folders ?? []];
+  const groups = Map.groupBy(mounts, (each) => `${copies.get(each)} ${each.path}`);
+  return Array.from(groups.values(), (group): PathRow => {
     const [first] = group;
-    const kind = kindOf(first);
-    return {
-      kind,
-      path: first.path,
-      facts: facts.paths.get(first.path),
-      isReadOnly: isReadOnly(first),
-      folder: kind === "covered" ? folderOf(first) : undefined,
-      mounts: group,
-    };
+    const { path } = first;
+    const row = { path, facts: facts.paths.get(path), isReadOnly: isReadOnly(first), hasCopy: false, mounts: group };
+    const copy = copies.get(first);
+    if (copy !== undefined) return { ...row, kind: copy };
+    const folder = covered.find((each) => isWithin(realPathOf(first), each));
+    if (folder !== undefined) return { ...row, kind: "covered", folder };
+    if (isSmall(first)) return { ...row, kind: "real", hasCopy: true };
+    return { ...row, kind: "real", obstacle: choice?.obstacles.get(realPathOf(first)) };
   });
 }

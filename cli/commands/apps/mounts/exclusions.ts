@@ -6,11 +6,11 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Mounting } from "../deployment.ts";
 import { bindsOf } from "./binds.ts";
 
 /** Returns the paths that are never covered. Throws {@linkcode UsageError} for one that nothing uses, or that is covered already. */
-export function excludedFolders(deployment: Deployment): string[] {
+export function excludedFolders(deployment: Mounting): string[] {
   const { project, known, options } = deployment;
   const binds = bindsOf(project.application.services);
   const used = [project.folder, ...resolved(binds.map(({ path }) => path), deployment)];
@@ -36,18 +36,18 @@ export function excludedFolders(deployment: Deployment): string[] {
 }
 
 /** Returns the paths of `--exclude-folder`, also of earlier deployments, that no `--include-folder` has taken back. */
-export function rememberedExclusions(deployment: Deployment): string[] {
+export function rememberedExclusions(deployment: Mounting): string[] {
   const { known, options } = deployment;
   const all = new Set([...known.folders?.excluded ?? [], ...resolved(options.excludeFolder, deployment)]);
   return [...all.difference(new Set(includedFolders(deployment)))];
 }
 
 /** Returns the paths of `--include-folder`. A folder stays covered, so they need not be remembered. */
-export function includedFolders(deployment: Deployment): string[] {
+export function includedFolders(deployment: Mounting): string[] {
   return resolved(deployment.options.includeFolder, deployment);
 }
 
-function resolved(paths: readonly string[] | undefined, { isAtHome, io }: Deployment): string[] {
+function resolved(paths: readonly string[] | undefined, { isAtHome, io }: Mounting): string[] {
   const absolute = (paths ?? []).map((path) => resolve(io.cwd(), path));
   return isAtHome ? absolute.map(realPath) : absolute;
 }

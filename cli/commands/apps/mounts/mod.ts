@@ -1,58 +1,78 @@
 /** What becomes of the paths that the services of a project mount. See docs/guides/files.md. */
 
-import { posix } from "node:path";
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
-import { realPath } from "../../../compose/reaches.ts";
-import { nodeMountNote } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
-import type { Deployment, DeployTask } from "../deployment.ts";
+import type { Deployment, Mounting } from "../deployment.ts";
 import { describeSources } from "../mount_sources.ts";
-import { protectionOf } from "../protection.ts";
-import { planAllowances } from "./allowances.ts";
-import { bindsOf } from "./binds.ts";
+import { type Protection, protectionOf } from "../protection.ts";
+import type { Paragraph } from "../question.ts";
 import { coverFacts, type CoverRequest } from "./cover_facts.ts";
 import { applyCovering, type CoverPlan, planCovering } from "./cover_plan.ts";
-import { foldersToCover } from "./folders_to_cover.ts";
-import { knownFolders, requireLivePaths } from "./known_folders.ts";
+import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
+import { pathFactsOf, pathMountsOf } from "./facts.ts";
+import { requireLivePaths } from "./known_folders.ts";
+import { reachesWith } from "./path_reaches.ts";
+import {
+  type Allowance,
+  missingFileNotes,
+  planAllowances,
+  planMissingPaths,
+  useRealPaths,
+} from "./real_paths.ts";
+import { refuseSecondName } from "./second_name.ts";
 import { sharingParagraph, useSharedFolders } from "./shared_folders.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
 
-/** Gives the services of a project their final mounts, and returns what must be done for these. */
+/** What a deployment or job does for its mounts. */
+export interface MountPlan {
+  readonly rows: readonly PathRow[];
+  readonly wanted: Protection;
+  /** Real paths of the folders that are covered now. */
+  readonly newFolders: readonly string[];
+  /** Real paths that are created. */
+  readonly missing: readonly string[];
+  readonly allowances: readonly Allowance[];
+  /** About the covered folders of other applications. */
+  readonly sharing: Paragraph | undefined;
+}
+
+const UNPROTECTED: Protection = { copies: 0, hasBackup: false };
+
+/** Gives the services of a project their final mounts, and returns what must be done for these. Changes nothing else. */
 export async function planMounts(
   deployment: Omit<CoverRequest, "wanted">,
-): Promise<{ cover: CoverPlan; tasks: DeployTask[] }> {
-  const { project, project: { application }, known, isAtHome } = deployment;
-  await requireLivePaths(deployment);
-  useSharedVolumes(deployment);
-  describeSources(project, { ...deployment, folders: known.folders });
-  const sharing = useSharedFolders(project, known);
-  const binds = isAtHome
-    ? bindsOf(application.services).map((each) => ({ ...each, path: realPath(each.path) }))
-    : [];
-  const written = binds.filter(({ mount }) => !mount.readOnly).map(({ path }) => path);
-  const mounted = Array.from(Map.groupBy(binds, ({ path }) => path), ([path, all]) => ({
-    path,
-    isReadOnly: commonFolder([path], written) === undefined,
-    services: all.map(({ service }) => service.name),
-  }));
-  const wanted = binds.length > 0
-    ? await protectionOf(application, deployment)
-    : { copies: 0, hasBackup: false };
-  const facts = await coverFacts(mounted.map(({ path }) => path), { ...deployment, wanted });
-  const { folders } = foldersToCover(mounted, facts);
-  const cover = await planCovering(folders, { ...deployment, facts });
-  for (const { mount, path } of binds) {
-    if (commonFolder([path], [...folders, ...facts.covered])) mount.source = path;
-  }
+): Promise<{ mounts: MountPlan; cover: CoverPlan }> {
+  const { project: { application }, known, isAtHome } = deployment;
+  const { mounts, facts } = await gather(deployment);
+  const wanted = mounts.length > 0 ? await protectionOf(application, deployment) : UNPROTECTED;
+  const realPaths = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
+  const covering = await coverFacts(realPaths, { ...deployment, wanted });
+  const plan = await useRows(decideMounts(mounts, { ...facts, cover: covering }), deployment);
+  const folders = new Set(plan.rows.flatMap(({ folder }) => folder ?? []));
+  const newFolders = [...folders.difference(new Set(facts.covered))];
+  const cover = await planCovering(newFolders, { ...deployment, facts: covering });
   applyCovering(application, { cover, known });
-  forgetUnmounted(project);
-  const tasks = [
-    { paragraph: cover.paragraph },
-    { paragraph: sharingParagraph(sharing) },
-    ...await planAllowances(bindsOf(application.services), deployment),
-  ];
-  return { cover, tasks };
+  return { cover, mounts: { ...plan, wanted, newFolders, allowances: await planAllowances(deployment) } };
+}
+
+/** Like {@linkcode planMounts} for a job, which covers no further folder. */
+export async function planJobMounts(job: Mounting): Promise<MountPlan> {
+  const { project: { application }, known } = job;
+  const { mounts, facts } = await gather(job);
+  const wanted = mounts.length > 0 ? await protectionOf(application, job) : UNPROTECTED;
+  const plan = await useRows(decideMounts(mounts, facts), job);
+  for (const service of application.services) {
+    service.template = withFolderVolumes(service, known.folders?.volumes ?? []).template;
+  }
+  return { ...plan, wanted, newFolders: [], allowances: await planAllowances(job) };
+}
+
+/** Returns `DeployRequest.pending_paths`. A dry run allows nothing. */
+export function pendingPaths(
+  { missing, allowances }: MountPlan,
+  { isDryRun }: { isDryRun: boolean },
+): string[] {
+  return [...missing, ...isDryRun ? allowances.map(({ source }) => source) : []];
 }
 
 /** Makes the services of a project mount the volumes that earlier deployments have made of their paths. */
@@ -66,27 +86,26 @@ export function useKnownFolders(
   describeSources(project, { folders, options, io });
 }
 
-/** Like {@linkcode useKnownFolders}, and also with what other applications share. */
-export async function useDeployedFolders(
-  project: ComposeApplication,
-  options: Pick<Deployment, "api" | "action" | "options" | "io">,
-): Promise<void> {
-  const known = await knownFolders(project, options);
-  useSharedVolumes({ ...options, project, known });
-  useKnownFolders(project, { ...options, known });
-  useSharedFolders(project, known);
-  forgetUnmounted(project);
+async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts: MountFacts }> {
+  const { project, known: { folders }, isAtHome } = mounting;
+  await requireLivePaths(mounting);
+  describeSources(project, { ...mounting, folders });
+  const mounts = pathMountsOf(mounting);
+  const covered = folders?.volumes.map(({ path }) => path) ?? [];
+  return { mounts, facts: { isAtHome, covered, paths: pathFactsOf(mounts, mounting) } };
 }
 
-/** Removes the reaches and notes about paths of the node that no service mounts any more. */
-function forgetUnmounted(project: ComposeApplication): void {
-  const mounted = bindsOf(project.application.services).map(({ path }) => path);
-  const pathOf = (name: string) => posix.resolve(name.replace(/:r[ow]$/, ""));
-  const folders = project.reaches.filter(({ kind }) => kind === "folder");
-  const gone = folders.filter(({ name }) => commonFolder([pathOf(name)], mounted) === undefined);
-  const untrue = folders.map(({ name }) => pathOf(name)).filter((path) => !mounted.includes(path)).map(
-    nodeMountNote,
-  );
-  project.reaches = project.reaches.filter((reach) => !gone.includes(reach));
-  project.notes = project.notes.filter((note) => !untrue.some((text) => note.text.endsWith(text)));
+/** Throws for rows that cannot work. Otherwise applies them to the project, except for the covering. */
+async function useRows(
+  decided: readonly PathRow[],
+  mounting: Mounting,
+): Promise<Pick<MountPlan, "rows" | "missing" | "sharing">> {
+  const { project, known } = mounting;
+  await refuseSecondName(decided, mounting);
+  const missing = planMissingPaths(decided, mounting);
+  const rows = await useRealPaths(decided, mounting);
+  useSharedVolumes(mounting);
+  project.reaches = await reachesWith(rows, mounting);
+  project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
+  return { rows, missing, sharing: sharingParagraph(useSharedFolders(project, known)) };
 }

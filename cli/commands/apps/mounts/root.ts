@@ -7,8 +7,7 @@ export function isRootOnNode({ options, io }: Pick<Deployment, "options" | "io">
   if (options.token !== undefined || sshDestination(options) !== undefined) return false;
   if (!apiEndpoint(options, io).isLocal) return false;
   try {
-    const token = `${options.dataDir}/${TOKEN_FILE}`;
-    return io.readTextFile(token) !== "" && io.isLocked(token);
+    return hasOwnToken({ options, io });
   } catch {
     return false; // only root can open it
   }
@@ -21,4 +20,20 @@ export function rootAccess(
   return isRootOnNode({ options, io })
     ? new RootAccess(options.dataDir, project.application.name)
     : undefined;
+}
+
+/** Reports whether the command calls the agent of this machine, whoever runs it. A tunnel to another machine has no data directory. */
+export function isOnNode({ options, io }: Pick<Deployment, "options" | "io">): boolean {
+  if (sshDestination(options) !== undefined || !apiEndpoint(options, io).isLocal) return false;
+  try {
+    return hasOwnToken({ options, io });
+  } catch (error) {
+    return error instanceof Deno.errors.PermissionDenied;
+  }
+}
+
+/** Reports whether an agent runs with the token in the data directory. Throws if the user cannot open that. */
+function hasOwnToken({ options, io }: Pick<Deployment, "options" | "io">): boolean {
+  const path = `${options.dataDir}/${TOKEN_FILE}`;
+  return io.readTextFile(path) !== "" && io.isLocked(path);
 }

@@ -1398,8 +1398,8 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   snapshots: boolean;
 
   /**
-   * Of a read-only bind mount: name of the only node that has the source, which the workload prefers. On others, it gets the
-   * ContentFile with the same target.
+   * Of a bind mount: name of the only node that has the source. A pinned one keeps the workload there. With a read-only one that is not
+   * pinned, the workload prefers that node, and gets the ContentFile with the same target on others.
    *
    * @generated from field: string home = 13;
    */

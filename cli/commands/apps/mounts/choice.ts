@@ -1,0 +1,34 @@
+/** The choice between the two kinds of deploy: with the real paths of a node, or with copies. */
+
+import { UsageError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { DeployOptions, Mounting } from "../deployment.ts";
+import { isOnNode, isRootOnNode } from "./root.ts";
+
+/**
+ * Returns the kind of a deployment or job, and its options with a remembered `--no-in-place`. Throws {@linkcode UsageError} if `--in-place`
+ * lacks root, or if the wrong kind is likely and would put data where nobody expects it: `sudo` may be forgotten, and a pipeline deletes
+ * its checkout.
+ */
+export function chooseKind(command: Omit<Mounting, "isAtHome">): { isAtHome: boolean; options: DeployOptions } {
+  const { project, known: { folders, isDeployed }, options, action, io } = command;
+  const refuse = (reason: string) => new UsageError(printable(`${action}: ${reason}`, Infinity));
+  const isRoot = isRootOnNode(command);
+  const inPlace = options.inPlace ?? (folders?.wantsCopies ? false : undefined);
+  if (inPlace && !isRoot) {
+    throw refuse("--in-place mounts the paths of a node; run it as root on that node, without --api, --context and --token");
+  }
+  const written = project.localMounts.find(({ isReadOnly }) => !isReadOnly);
+  const isFirst = !isDeployed && folders?.home === undefined && !folders?.origins.length;
+  if (written !== undefined && isFirst && inPlace === undefined) {
+    const subject = `service "${written.service}" writes to ${written.path}`;
+    const copy = '"up --no-in-place" copies it into a volume instead';
+    if (!isRoot && isOnNode(command)) {
+      throw refuse(`${subject}, which only root can mount; use sudo and no token, or ${copy}`);
+    }
+    if (isRoot && io.env("CI") && !options.fromDocker) {
+      throw refuse(`${subject}, which a pipeline may delete (CI is set); "up --in-place" keeps the data there, and ${copy}`);
+    }
+  }
+  return { isAtHome: isRoot && inPlace !== false, options: { ...options, inPlace } };
+}

@@ -1,0 +1,114 @@
+/** Gathers the input of decide.ts from the project and from this machine. Changes nothing. */
+
+import { lstatSync } from "node:fs";
+import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import { entryFor } from "../../../../agent/spec/mount_sources.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Mounting } from "../deployment.ts";
+import { type Bind, bindsOf } from "./binds.ts";
+import { isSmall } from "./content.ts";
+import type { PathFacts, PathMount } from "./decide.ts";
+import { excludedFolders } from "./exclusions.ts";
+import { followLinks } from "./links.ts";
+import { rootAccess } from "./root.ts";
+
+/** Returns the bind mounts of a project as it was read. */
+export function pathMountsOf({ project, known }: Mounting): PathMount[] {
+  return bindsOf(project.application.services).map(({ service, path, mount }) => ({
+    service: service.name,
+    target: mount.target,
+    path,
+    isReadOnly: mount.readOnly,
+    isOfProject: entryFor({ service: service.name, target: mount.target }, project.localMounts) !== undefined,
+    nodes: nodesOf(service, known),
+  }));
+}
+
+/** Returns what this machine has at those paths that mean its files. Throws {@linkcode CommandError} for one that cannot be resolved. */
+export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
+  const { project, known, isAtHome, action } = mounting;
+  const binds = bindsOf(project.application.services);
+  const facts = new Map<string, PathFacts>();
+  for (const [path, own] of Map.groupBy(mounts, ({ path }) => path)) {
+    const isHere = own.some(({ isOfProject }) => isOfProject) ||
+      (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, known)));
+    try {
+      if (isHere) facts.set(path, inspect(own, mounting));
+    } catch (cause) {
+      const reason = `service "${own[0].service}" mounts ${path}: ${fileProblem(cause)}`;
+      throw new CommandError(printable(`${action}: ${reason}`, Infinity), undefined, { cause });
+    }
+  }
+  return facts;
+}
+
+/** Reports whether a service may look for a path on the called node: it neither names another one, nor has used the path only on others. */
+export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): boolean {
+  const named = namedNode(service.template!);
+  if (named !== undefined) return [known.node, known.nodeId].includes(named);
+  const used = known.homes.filter(({ paths }) => commonFolder(paths, [path]) !== undefined);
+  return service.isGlobal || used.length === 0 || used.some(({ node }) => node === known.node);
+}
+
+/** Reports whether a path outside the project means the files of the called node, and not those of whichever node runs the service. */
+function isOnlyHere(bind: Bind, known: Mounting["known"]): boolean {
+  const { service, service: { template }, mount, path } = bind;
+  if (known.folders?.volumes.some((each) => isWithin(path, each.path))) return true;
+  if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
+  return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service));
+}
+
+function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMount["nodes"] {
+  const named = namedNode(service.template!);
+  if (named !== undefined) return [node, nodeId].includes(named) ? "any" : "other";
+  if (service.isGlobal) return "each";
+  if (service.replicas > 1 && service.template!.onePerNode) return "other";
+  return service.replicas > 1 || hasPlacement(service) ? "several" : "any";
+}
+
+/** The key `platform` becomes a constraint too, but asks for no other node. */
+function hasPlacement({ template }: Service): boolean {
+  return template!.constraints.some((text) => !text.startsWith("node.arch="));
+}
+
+/** `mounts` are those of one path. */
+function inspect(mounts: readonly PathMount[], mounting: Mounting): PathFacts {
+  const { realPath, links } = followLinks(mounts[0].path);
+  const type = typeOf(realPath, mounting);
+  const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
+    mounting.isAtHome && !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) && (type === "file" || hasEntries(realPath));
+  return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
+}
+
+function typeOf(path: string, { project }: Mounting): PathFacts["type"] {
+  try {
+    const stat = lstatSync(path, { throwIfNoEntry: false });
+    return stat === undefined ? "absent" : stat.isFile() ? "file" : stat.isDirectory() ? "folder" : "other";
+  } catch (error) {
+    if (project.inPlace.some((each) => isWithin(path, each.path))) return "away";
+    throw error;
+  }
+}
+
+/** Reports whether another application writes at, in or around a path of the home, so that a copy would soon be stale. */
+function isWrittenByOthers(path: string, mounting: Mounting): boolean {
+  const { project: { application, inPlace } } = mounting;
+  return [
+    ...rootAccess(mounting)!.writablePaths().filter(({ isForeign }) => isForeign),
+    ...inPlace.filter((each) => each.application !== application.name),
+  ].some((each) => overlaps(each.path, path));
+}
+
+function isExcluded(path: string, mounting: Mounting): boolean {
+  return commonFolder([path], excludedFolders(mounting)) !== undefined;
+}
+
+/** An empty folder gets its files later, or is the mount point of a disk, so no copy can stand for it. */
+function hasEntries(folder: string): boolean {
+  return Iterator.from(Deno.readDirSync(folder)).some(() => true);
+}

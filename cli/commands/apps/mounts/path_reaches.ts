@@ -1,0 +1,63 @@
+/** Tells which mounted paths need the user's consent. */
+
+import { posix } from "node:path";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { realPathOf } from "../../../../agent/spec/project_home.ts";
+import type { Reach } from "../../../compose/types.ts";
+import type { PathRow } from "./decide.ts";
+import type { Mounting } from "../deployment.ts";
+import { rootAccess } from "./root.ts";
+
+/**
+ * Returns the reaches of a project with these rows. At home, a path is one if it leads out of the project, or if a symbolic link leads it
+ * out of a path that a service can write. Root also sees where the links in other paths and in devices lead on its node.
+ */
+export async function reachesWith(rows: readonly PathRow[], mounting: Mounting): Promise<Reach[]> {
+  const root = rootAccess(mounting);
+  const local = rows.filter(({ facts }) => mounting.isAtHome && facts !== undefined);
+  const reaches = local.flatMap((row) => reachOf(row, { rows: local, mounting }) ?? []);
+  for (const reach of mounting.project.reaches) {
+    const path = nodePathOf(reach);
+    if (local.some((row) => row.path === path)) continue;
+    const target = path && await root?.realPath(path);
+    reaches.push(target && target !== path ? { ...reach, targets: [target] } : reach);
+  }
+  return reaches;
+}
+
+/** Returns the path of a reach that is a folder or device of a node. */
+export function nodePathOf({ kind, name }: Reach): string | undefined {
+  if (kind === "folder") return posix.resolve("/", name.replace(/:r[ow]$/, ""));
+  return kind === "device" && name.startsWith("/") ? posix.resolve(name.split(":")[0]) : undefined;
+}
+
+function reachOf(
+  { path, facts, mounts }: PathRow,
+  { rows, mounting }: { rows: readonly PathRow[]; mounting: Mounting },
+): Reach | undefined {
+  const { project } = mounting;
+  const { realPath, links } = facts!;
+  const linkOutOf = (folders: readonly string[]) =>
+    links.find((link) => folders.some((folder) => isWithin(posix.dirname(link), folder) && !isWithin(realPath, folder)));
+  const written = rows.filter(({ mounts }) => mounts.some(({ isReadOnly }) => !isReadOnly));
+  const untrustedLink = linkOutOf(writtenSoFar(mounting));
+  const isInside = project.ownsFolder && isWithin(realPath, project.folder);
+  if (isInside && !untrustedLink && !linkOutOf(written.map(({ facts }) => facts!.realPath))) return undefined;
+  return {
+    kind: "folder",
+    name: `${path}:${mounts.every(({ isReadOnly }) => isReadOnly) ? "ro" : "rw"}`,
+    usedBy: [...new Set(mounts.map(({ service }) => `services.${service}`))],
+    ...realPath !== path && { targets: [realPath] },
+    ...untrustedLink && { untrustedLink },
+  };
+}
+
+/** Returns the paths of this node in which a workload may have made a link. */
+function writtenSoFar(mounting: Mounting): string[] {
+  const { project: { application, inPlace }, known: { folders } } = mounting;
+  return [
+    ...rootAccess(mounting)!.writablePaths().map(({ path }) => path),
+    ...inPlace.filter((each) => each.application !== application.name).map(({ path }) => path),
+    ...folders?.rootMounts.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, folders) ?? []) ?? [],
+  ];
+}

@@ -1,0 +1,141 @@
+/** Shows what becomes of each path, in the plan of a deployment. */
+
+import { relative } from "node:path";
+import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import { formatBytes, printable } from "../../../output/mod.ts";
+import type { PlannedReach } from "../consent.ts";
+import type { Mounting } from "../deployment.ts";
+import { copiesOf } from "../protection.ts";
+import type { Paragraph } from "../question.ts";
+import type { PathRow } from "./decide.ts";
+import type { MountPlan } from "./mod.ts";
+import { nodePathOf } from "./path_reaches.ts";
+import { bindsIn } from "./real_paths.ts";
+import { sizeOf } from "./sizes.ts";
+
+/** A row of the plan, and an entry of `paths` in the result of `deploy --json`. */
+export interface ShownPath extends Pick<PathRow, "kind" | "path" | "isReadOnly" | "hasCopy" | "obstacle"> {
+  /** Absent unless symbolic links lead elsewhere. */
+  readonly realPath?: string;
+  readonly services: readonly string[];
+  /** Absent if this machine does not have its files. */
+  readonly sizeBytes?: number;
+  /** Whether it has more files than were measured. */
+  readonly isLarger?: boolean;
+  readonly isMissing: boolean;
+  /** Whether it is a path of whichever node runs a service. */
+  readonly isOfEachNode: boolean;
+  readonly copies: number;
+  readonly isBackedUp: boolean;
+  readonly needsConsent: boolean;
+}
+
+/** Measures the paths of a plan. Returns none if there is nothing new to tell, unless a flag asks. */
+export function shownPaths(
+  plan: MountPlan,
+  { reaches, ...mounting }: Mounting & { reaches: readonly PlannedReach[] },
+): ShownPath[] {
+  const { project: { application }, known, options } = mounting;
+  const reachesOf = ({ path }: PathRow) => reaches.filter((each) => nodePathOf(each) === path);
+  const isAllowedNow = (row: PathRow) =>
+    bindsIn(row, application).some(({ mount }) =>
+      plan.allowances.some(({ source }) => source === mount.source)
+    );
+  const isFirst = !known.isDeployed || plan.newFolders.length > 0;
+  // Whoever asks for protection must not overlook the data that gets none.
+  const isLeftOut = (row: PathRow) =>
+    row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
+  const needsConsent = (row: PathRow) =>
+    reachesOf(row).some(({ isNew }) => isNew || isAllowedNow(row)) || isLeftOut(row);
+  const isNew = isFirst || plan.allowances.length > 0 || plan.rows.some(needsConsent);
+  if (!isNew && !(options.verbose ?? options.dryRun ?? options.copies ?? options.backup)) return [];
+  // A path has one row here, even if some services get copies of it.
+  const rows = Array.from(Map.groupBy(plan.rows, ({ path }) => path).values(), (all) => ({
+    ...all.find(({ kind }) => kind !== "sent") ?? all[0],
+    mounts: all.flatMap(({ mounts }) => mounts),
+  }));
+  return rows.map((row) => {
+    const { kind, path, facts, isReadOnly, hasCopy, obstacle } = row;
+    const size = facts?.type === "file" || facts?.type === "folder" ? sizeOf(facts.realPath) : undefined;
+    const realPath = facts?.realPath ?? reachesOf(row)[0]?.targets?.[0];
+    return {
+      kind,
+      path,
+      realPath: realPath === path ? undefined : realPath,
+      services: [...new Set(row.mounts.map(({ service }) => service))],
+      sizeBytes: size?.bytes,
+      isLarger: size?.isPartial,
+      isMissing: facts?.type === "absent",
+      isOfEachNode: kind === "real" && facts === undefined,
+      isReadOnly,
+      hasCopy,
+      obstacle,
+      ...protectionOfRow(row, { plan, mounting }),
+      needsConsent: needsConsent(row),
+    };
+  });
+}
+
+/** Returns a table with one row for each path. No path is shortened, because the user agrees to it. */
+export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder: string }): Paragraph {
+  const short = (path: string) =>
+    path === folder ? "." : isWithin(path, folder) ? `./${relative(folder, path)}` : path;
+  const rows = paths.map((each) => [
+    `${each.needsConsent ? "!" : " "} ${short(each.path)}${
+      each.realPath ? ` -> ${short(each.realPath)}` : ""
+    }`,
+    each.services.join(","),
+    each.isReadOnly ? "ro" : "rw",
+    sizeText(each),
+    fateOf(each),
+  ]);
+  const widthOf = (column: number) => Math.max(...rows.map((row) => row[column].length));
+  const lines = rows.map((row) =>
+    row.map((cell, column) => cell.padEnd(widthOf(column))).join("  ").trimEnd()
+  );
+  return {
+    text: lines.map((line) => `${printable(line, Infinity)}\n`).join(""),
+    needsConsent: paths.some(({ needsConsent }) => needsConsent),
+    general: paths.some(({ needsConsent, obstacle }) => needsConsent && obstacle === undefined)
+      ? ["The services get access to the marked paths."]
+      : [],
+  };
+}
+
+function protectionOfRow(
+  { kind, mounts }: PathRow,
+  { plan: { wanted }, mounting }: { plan: MountPlan; mounting: Mounting },
+): Pick<ShownPath, "copies" | "isBackedUp"> {
+  if (kind === "real" || kind === "sent") return { copies: 1, isBackedUp: false };
+  const { services } = mounting.project.application;
+  const users = services.filter(({ name }) => mounts.some(({ service }) => service === name));
+  const volumes = users.flatMap(({ template }) => requestedVolumes(template!));
+  const { members } = groupWith(volumes, services, ({ template }) => requestedVolumes(template!));
+  return {
+    copies: Math.max(1, ...members.map((each) => copiesOf(each, wanted))),
+    isBackedUp: wanted.hasBackup || members.some(({ template }) => template!.backup !== undefined),
+  };
+}
+
+function sizeText({ isMissing, sizeBytes, isLarger }: ShownPath): string {
+  if (sizeBytes === undefined) return isMissing ? "new" : "-";
+  return `${isLarger ? "over " : ""}${formatBytes(sizeBytes)}`;
+}
+
+function fateOf({ kind, isOfEachNode, hasCopy, obstacle, copies, isBackedUp }: ShownPath): string {
+  const protection = (copies > 1 ? `mirrored, ${copies} copies` : "not mirrored") +
+    (isBackedUp ? ", backed up" : "");
+  switch (kind) {
+    case "sent":
+      return "sent with each deploy";
+    case "filled":
+      return `fills a volume once; ${protection}`;
+    case "covered":
+      return protection;
+    case "real":
+      if (isOfEachNode) return "a path of the node that runs the service";
+      if (hasCopy) return "stays on this machine; other nodes get a copy";
+      return `stays on this machine${obstacle ? `, without mirror or backup: ${obstacle}` : ""}`;
+  }
+}

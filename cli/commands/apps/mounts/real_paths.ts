@@ -1,0 +1,146 @@
+/** The paths that services mount from the node on which root deploys: how they are sent, allowed and created. */
+
+import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
+import { subjectOf } from "../../../../agent/node/root_access.ts";
+import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { Contents } from "../../../compose/contents.ts";
+import { MAX_CONTENTS_BYTES } from "../../../compose/limits.ts";
+import { isFileName } from "../../../compose/service/volumes.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Note } from "../../../output/notes.ts";
+import type { Mounting } from "../deployment.ts";
+import { type Bind, bindsOf, isDeployed } from "./binds.ts";
+import { smallContent } from "./content.ts";
+import type { PathRow } from "./decide.ts";
+import { mayBeHere } from "./facts.ts";
+import { rootAccess } from "./root.ts";
+
+/** An entry that the node's allowlist lacks for the application. */
+export interface Allowance {
+  readonly entry: string;
+  /** As in the mount. */
+  readonly source: string;
+}
+
+/** Returns the rows whose services get the files of this machine. */
+export function rowsAtHome(rows: readonly PathRow[], { isAtHome }: Pick<Mounting, "isAtHome">): PathRow[] {
+  return rows.filter(({ kind, facts }) =>
+    isAtHome && facts !== undefined && ["real", "covered"].includes(kind)
+  );
+}
+
+/** Returns the real paths that the deployed services lack. Throws {@linkcode CommandError} for a mount that cannot have its real path. */
+export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): string[] {
+  const { project, known, action } = mounting;
+  const refuse = (service: string, reason: string) =>
+    new CommandError(printable(`${action}: service "${service}" mounts ${reason}`, Infinity));
+  const missing = new Set<string>();
+  for (const row of rowsAtHome(rows, mounting)) {
+    const away = row.mounts.find(({ nodes }) => nodes === "each" || nodes === "other");
+    if (away?.isOfProject) {
+      throw refuse(
+        away.service,
+        `${row.path}, which only ${known.node} has, and runs on other nodes; ` +
+          "use a named volume or an absolute path outside the project, or add :ro to all mounts of that path",
+      );
+    }
+    if (row.facts!.type !== "absent") continue;
+    for (const bind of bindsIn(row, project.application).filter((each) => isDeployed(each, mounting))) {
+      if (bind.mount.createSource) missing.add(row.facts!.realPath);
+      else throw refuse(bind.service.name, `${row.path}, which does not exist on ${known.node}; create it`);
+    }
+  }
+  return [...missing];
+}
+
+/** Returns a note for each of the `missing` paths that was probably meant as a file. */
+export function missingFileNotes(rows: readonly PathRow[], missing: readonly string[]): Note[] {
+  return rows.filter(({ path, facts, mounts }) =>
+    missing.includes(facts?.realPath ?? "") && isFileName(path, mounts[0].target)
+  )
+    .map(({ path, mounts: [{ service }] }) => ({
+      kind: "action",
+      text: `there is no file "${printable(path)}", so ${service} gets an empty folder, as in Docker`,
+    }));
+}
+
+/**
+ * Gives the services their real paths, without symbolic links. No agent creates one: a missing folder may be a disk that is not mounted
+ * yet. They keep a service at home, unless other nodes can get a copy, or may have the same read-only path outside the project.
+ * Returns the rows, without the copies for which the revision has no room.
+ */
+export async function useRealPaths(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
+  const { project: { application }, known } = mounting;
+  const copied = new Set<PathRow>();
+  for (const row of rowsAtHome(rows, mounting)) {
+    const hasCopy = row.hasCopy && await addCopy(row, application);
+    if (hasCopy) copied.add(row);
+    const isPinned = !hasCopy && (!row.isReadOnly || row.mounts.some(({ isOfProject }) => isOfProject));
+    for (const { mount } of bindsIn(row, application)) {
+      mount.source = row.facts!.realPath;
+      mount.createSource = false;
+      if (mount.pinned === false) continue; // see x-hypercore.shared_folders
+      if (hasCopy || isPinned) Object.assign(mount, { home: known.node, pinned: isPinned });
+    }
+  }
+  return rows.map((row) => ({ ...row, hasCopy: copied.has(row) }));
+}
+
+/** Returns what root must allow for the bind mounts that the services have in the end; nothing for other users. */
+export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
+  const { project, known } = mounting;
+  const root = rootAccess(mounting);
+  if (root === undefined) return [];
+  const binds = bindsOf(project.application.services)
+    .filter((bind) => isDeployed(bind, mounting) && (bind.mount.home !== "" || mayBeHere(bind, known)));
+  const found = new Map<string, Allowance>();
+  // Of two entries for one path, the writable one counts.
+  for (const { mount } of binds.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
+    const entry = await root.missingEntry({ ...mount, allowsSetuid: mount.home !== "" });
+    if (entry !== undefined) found.set(subjectOf(entry), { entry, source: mount.source });
+  }
+  return [...found.values()];
+}
+
+/** Stores allowances. Returns a function that withdraws them. */
+export async function allowPaths(
+  allowances: readonly Allowance[],
+  mounting: Mounting,
+): Promise<() => Promise<void>> {
+  if (allowances.length === 0) return () => Promise.resolve();
+  const entries = allowances.map(({ entry }) => entry);
+  return await rootAccess(mounting)!.allow(entries).catch(mounting.api.failure(mounting.action));
+}
+
+/** Creates missing paths as folders, as Docker does. Throws {@linkcode CommandError}. */
+export async function createPaths(paths: readonly string[], mounting: Mounting): Promise<void> {
+  for (const path of paths) {
+    await rootAccess(mounting)!.createPath(path).catch((cause) => {
+      const reason = `cannot create ${path}: ${cause.message.replace(/ \(os error .*/, "")}`;
+      throw new CommandError(printable(`${mounting.action}: ${reason}`, Infinity), undefined, { cause });
+    });
+  }
+}
+
+/** Returns the mounts of a row that are still bind mounts. */
+export function bindsIn({ mounts }: PathRow, { services }: Application): Bind[] {
+  return bindsOf(services).filter(({ service, mount }) =>
+    mounts.some((each) => each.service === service.name && each.target === mount.target)
+  );
+}
+
+/** Adds the files that the services of a row get away from home. Returns false if the application has no room for them. */
+async function addCopy(row: PathRow, application: Application): Promise<boolean> {
+  const content = await smallContent(row.facts!.realPath);
+  if (content === undefined) return false;
+  const bytes = application.contents.reduce((sum, { data }) => sum + data.length, content.data.length);
+  if (bytes > MAX_CONTENTS_BYTES || application.contents.length >= MAX_CONTENTS) return false;
+  const contents = new Contents(application.name);
+  for (const { service, mount } of bindsIn(row, application)) {
+    service.template!.files.push(contents.add(content.data, { ...content, path: mount.target }));
+  }
+  const isNew = (digest: string) => !application.contents.some((each) => each.digest === digest);
+  application.contents.push(...contents.all.filter(({ digest }) => isNew(digest)));
+  return true;
+}

@@ -1,0 +1,52 @@
+import { resolve } from "node:path";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { commonFolder, writtenFolders } from "../../../../agent/spec/folders.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { PathRow } from "./decide.ts";
+import type { Mounting } from "../deployment.ts";
+import { rowsAtHome } from "./real_paths.ts";
+
+/**
+ * Throws {@linkcode CommandError} if a first deployment would write a path that an application from the same Compose file writes. One
+ * forgotten `-p` would otherwise start a second database on its files.
+ */
+export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
+  const { project: { application, inPlace }, known, api, action } = mounting;
+  const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) => isReadOnly ? [] : facts!.realPath);
+  if (known.isDeployed || written.length === 0) return;
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const writers = new Map<string, string>();
+  for (const { node, workloads } of states) {
+    for (const { sourceRequest } of workloads) {
+      const name = sourceRequest?.replica?.application;
+      if (name === undefined) continue;
+      const covered = inPlace.filter((each) => each.application === name).map(({ path }) => path);
+      const path = commonFolder(written, [...covered, ...node?.id === known.nodeId ? writtenFolders(sourceRequest!) : []]);
+      if (path !== undefined) writers.set(name, path);
+    }
+  }
+  for (const [name, path] of writers) {
+    // An application that was deployed through the API has no files.
+    const other = await api.client(AppService).getProject({ application: name }).catch((error) =>
+      ConnectError.from(error).code === Code.NotFound ? undefined : api.failure(action)(error)
+    );
+    if (other === undefined || composeFiles(other.project!).isDisjointFrom(composeFiles(application.project!))) continue;
+    throw new CommandError(printable(
+      `${action}: the application "${name}" comes from the same Compose file, and writes to ${path}; ` +
+        `add -p ${name} to update it, or use a copy of the project`,
+      Infinity,
+    ));
+  }
+}
+
+/** Returns the real paths of the Compose files that were named, or else found, for a project. */
+function composeFiles({ folder, files, arguments: words }: Project): Set<string> {
+  const named = words.filter((_, at) => words[at - 1] === "-f");
+  const found = files.map(({ path }) => path).filter((path) => /^[^/]+\.ya?ml$/.test(path));
+  return new Set((named.length > 0 ? named : found).map((path) => realPath(resolve(folder, path))));
+}
