@@ -449,6 +449,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ListAppBackupsResponse.moments": "Oldest first.",
   "hypercore.v1.ListAppBackupsResponse.unreachable": "A sentence for each volume of which no backup can be reached. Its restore points are missing.",
   "hypercore.v1.ListAppBackupsResponse.is_only_offsite": "Whether the cluster is a single machine with an offsite target, and so makes no other backups.",
+  "hypercore.v1.ListAppBackupsResponse.covered_folders": "Paths of the covered folders, by the names of their volumes. A restore replaces all their files.",
   "hypercore.v1.RestoreAppRequest.at_ms": "Restores the newest restore point at or before this time; zero for the newest of all.",
   "hypercore.v1.RestoreAppResponse.at_ms": "Time of the restore point.",
   "hypercore.v1.RestoreAppResponse.unchanged": "Volumes and directories of nodes that the restore point does not have.",

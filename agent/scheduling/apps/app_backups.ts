@@ -7,7 +7,10 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkVolumeRole } from "../../storage/volumes/covered_access.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { writtenFolders } from "../../spec/folders.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
+import { commonFolder, dataPaths, writtenFolders } from "../../spec/folders.ts";
+import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { AppLocks } from "./app_locks.ts";
@@ -22,10 +25,10 @@ const WAY_OUT = `bring it back, or if it does not return, ${adviseNodeLost()}`;
 export interface AppBackupsOptions {
   nodeId: string;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  store: Pick<AppStore, "record" | "rollout" | "releases">;
+  store: Pick<AppStore, "record" | "rollout" | "releases" | "folders">;
   appVolumes: Pick<AppVolumes, "used">;
   locks: Pick<AppLocks, "take">;
-  core: Pick<ClusterCore, "unreachable">;
+  core: Pick<ClusterCore, "unreachable" | "list">;
   backups: Pick<Backups, "lead" | "isOnlyOffsite">;
   inPlace: Pick<InPlaceRestores, "lead">;
   repositories: Pick<VolumeRepositories, "catalogs">;
@@ -97,7 +100,7 @@ export class AppBackups {
 
   /**
    * Puts the volumes back to the newest restore point up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
-   * `precondition` during a rollout, and `unavailable` if a node that it needs is unreachable.
+   * `precondition` during a rollout or while another application uses a covered folder, and `unavailable` if a node that it needs is unreachable.
    */
   async restore(
     name: string,
@@ -126,6 +129,7 @@ export class AppBackups {
         throw refusal(action, "not-found", noRestorePoint(name, restorePoints.at(0)));
       }
       const chosen = all.filter(({ name }) => restorePoint.volumes.includes(name));
+      this.#requireNoSharers(name, { volumes: restorePoint.volumes, action });
       const holders = Object.fromEntries(chosen.map(({ id, nodeId }) => [id, nodeId]));
       const { keptAs, problems } = await inPlace.lead(holders, { atMs: restorePoint.atMs, signal });
       await this.#read(chosen);
@@ -143,11 +147,42 @@ export class AppBackups {
     }
   }
 
+  /** See `ListAppBackupsResponse.covered_folders`. */
+  coveredFolders(name: string): Record<string, string> {
+    return Object.fromEntries(
+      this.#options.store.folders(name).volumes.map(({ volume, path }) => [volume, path]),
+    );
+  }
+
   /** Ends the announcements of restores. Returns the names of the volumes that had one. */
   async acknowledge(name: string): Promise<string[]> {
     const restored = (await this.#read(this.#volumes(name))).filter(({ restoredAtMs }) => restoredAtMs > 0);
     for (const register of restored) await this.#options.volumes.restores.acknowledge(register);
     return restored.map(({ name }) => name);
+  }
+
+  /** Throws `precondition` if a workload of another owner would go back in time with one of these volumes. */
+  #requireNoSharers(name: string, { volumes, action }: { volumes: readonly string[]; action: string }): void {
+    const { core, registers } = this.#options;
+    const home = registers.records.homes.of(name);
+    const folders = (home?.folders ?? []).filter(({ volume }) => volumes.includes(volume));
+    for (const { nodeId, workload, workload: { sourceRequest: request } } of core.list()) {
+      if (request === undefined || workload.status === "stopped" || hasEnded(workload)) continue;
+      const owner = owningApplication(request) || workload.id;
+      const binds = (path: string) =>
+        request.mounts.some(({ type, source }) => type === "bind" && isWithin(source, path)) ||
+        commonFolder([path], dataPaths(request)) !== undefined;
+      const used = folders.find(({ path, volume }) =>
+        requestedVolumes(request).includes(volume) || (nodeId === home!.nodeId && binds(path))
+      );
+      if (used === undefined || owner === name) continue;
+      const ways = `first run "hypercore stop ${owner}", or fetch single files with "hypercore cp --at"`;
+      throw refusal(
+        action,
+        "precondition",
+        `${owner} uses ${used.path} too, whose files would all go back; ${ways}`,
+      );
+    }
   }
 
   /** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */

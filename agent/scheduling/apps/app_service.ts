@@ -49,7 +49,10 @@ export interface AppServiceOptions {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   homes: AppHomes;
-  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite">;
+  backups: Pick<
+    AppBackups,
+    "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "coveredFolders"
+  >;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds">;
   rollouts: RolloutSources;
@@ -225,6 +228,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })),
         unreachable,
         isOnlyOffsite: backups.isOnlyOffsite,
+        coveredFolders: backups.coveredFolders(application),
       };
     },
     async restore({ application, atMs }, context) {

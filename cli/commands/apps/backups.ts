@@ -3,7 +3,8 @@ import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
-import { exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -60,11 +61,11 @@ export async function backups(given: string | undefined, options: Options, io: I
 /** Runs `hypercore restore APP`. Fails also if the data is restored, but a service does not serve with it. */
 export async function restore(
   given: string | undefined,
-  options: Options & { at?: number },
+  options: Options & { at?: number; yes?: true },
   io: Io,
 ): Promise<number> {
   const application = await resolveApplication(given, { options, io });
-  const request = { application, atMs: BigInt(options.at ?? 0) };
+  const { folders, ...request } = await confirmRestore(application, options, io);
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: RESTORING });
   const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
     // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
@@ -86,6 +87,9 @@ export async function restore(
     ),
     ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
     `${application} is restored as of ${at}; acknowledge with: hypercore acknowledge ${application}`,
+    ...folders.map((path) =>
+      `a shell in ${path} needs "cd ." now; services keep their images and settings until the next "hypercore up"`
+    ),
   ];
   await io.out(
     options.json
@@ -95,6 +99,34 @@ export async function restore(
   if (problems.length === 0) return exitCode.ok;
   await io.err(formatLines([`The volumes are restored, but ${problems.join("; ")}`]));
   return exitCode.failed;
+}
+
+/** Asks before a restore replaces covered folders. Returns these, and the request for the restore point that the user has seen. */
+async function confirmRestore(application: string, options: Options & { at?: number; yes?: true }, io: Io) {
+  const action = `Cannot restore "${application}"`;
+  const { moments, coveredFolders } = await call((apps, call) => apps.listBackups({ application }, call), {
+    action,
+    options,
+    io,
+  });
+  const moment = moments.findLast(({ atMs }) => atMs <= (options.at || Infinity));
+  const folders = moment?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
+  if (moment === undefined || folders.length === 0) {
+    return { application, atMs: BigInt(options.at ?? 0), folders };
+  }
+  await io.err(formatLines([
+    `All files in ${folders.join(", ")} go back to ${
+      formatTime(moment.atMs)
+    }, also Compose files, .env and .git.`,
+    'The present ones are kept in a new volume. "hypercore cp --at" fetches single files instead.',
+  ]));
+  if (!options.yes) {
+    if (!io.stdinIsTerminal) {
+      throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
+    }
+    if (!await isConfirmed("Continue?", io)) throw new CommandError(`${action}: nothing was changed`);
+  }
+  return { application, atMs: moment.atMs, folders };
 }
 
 /** Runs `hypercore acknowledge APP`. Prints the names of the volumes whose restore was announced. */

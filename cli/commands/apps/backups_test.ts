@@ -25,6 +25,7 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
   const problems: string[] = [], asked: bigint[] = [];
   const volumes = [{ name: "shop_db", node: "n1", keptAs: "shop_db-20260201-080000" }];
   const apps = {
+    listBackups: () => ({ moments: [moment] }),
     restore: (
       request: { atMs: bigint },
     ) => (asked.push(request.atMs), { atMs, volumes, unchanged: ["shop_new"], problems }),

@@ -305,6 +305,7 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
         parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
       ),
     )
+    .addOption(onlyFlag(new Option("-y, --yes", "replace covered folders without asking")))
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
   command("acknowledge", "dismiss the notice that an application was restored")
     .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));

@@ -40,7 +40,12 @@ export function AppBackups({ application }: { application: string }) {
       </p>)}
       <ol class="revisions">
         {value?.moments.toReversed().map((moment) => (
-          <RestorePoint key={String(moment.atMs)} application={application} moment={moment} />
+          <RestorePoint
+            key={String(moment.atMs)}
+            application={application}
+            moment={moment}
+            folders={moment.volumes.flatMap((name) => value.coveredFolders[name] ?? [])}
+          />
         ))}
       </ol>
     </section>
@@ -48,7 +53,11 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, moment: { atMs, volumes, nodes } }: { application: string; moment: AppMoment },
+  { application, moment: { atMs, volumes, nodes }, folders }: {
+    application: string;
+    moment: AppMoment;
+    folders: string[];
+  },
 ) {
   const date = new Date(Number(atMs));
   return (
@@ -72,6 +81,9 @@ function RestorePoint(
             ].join("; ");
           }}
         >
+          {folders.length > 0 && (
+            <p>All files in {folders.join(", ")} go back, also Compose files, .env and .git.</p>
+          )}
           <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
         </ActionButton>
       </div>

@@ -54,7 +54,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* at most 40m/, (s) => database(s, { n2: [40], n1: [1] })],
     [/^lost: if n1 dies, db loses data: volume pg has no backup on another node$/, (s) => database(s, {})],
     [/^lost/, (s) => database(s, { n1: [1], n2: undefined })],
-    [/^lost: .* folder \/srv/, (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] })],
+    [/^lost: .* \/srv is unprotected/, (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] })],
     [
       /^waits: .* folder \/srv/,
       (s) => web(s, { mounts: [{ type: "bind", source: "/srv", readOnly: true, pinned: true }] }),
