@@ -7,6 +7,7 @@ import type { ProjectHome } from "../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { overlaps } from "./folders.ts";
 import { mountName, mountsOf } from "./mount_sources.ts";
+import { belongsToNode } from "./system_paths.ts";
 
 /** A deployment or a job, as far as it decides whether that comes from the home. */
 export interface HomeRequest {
@@ -58,6 +59,38 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   return `${reason}${
     from === undefined ? " without --no-in-place" : ""
   }, or leave the files there behind with ${flags}`;
+}
+
+/** Returns an application's record with another home. The paths within the project go along, and the others stay as they are. */
+export function withHome(
+  folders: AppFolders,
+  to: Pick<ProjectHome, "node" | "nodeId" | "folder">,
+): AppFolders {
+  const { home } = folders;
+  const moved = (path: string) =>
+    home !== undefined && isWithin(path, home.folder)
+      ? posix.join(to.folder, posix.relative(home.folder, path))
+      : path;
+  const rootMounts = folders.rootMounts.map((each) => {
+    const mount = each.mount!;
+    const path = realPathOf(mount, folders);
+    if (path === undefined || belongsToNode(path)) return each;
+    if (mount.type !== "bind") return { ...each, leftAt: `${to.node}:${moved(path)}` };
+    // Without a home, it is a path of whichever node runs the service.
+    if (mount.home === "") return each;
+    // After `recover`, another machine can have the name of the home.
+    const node = mount.home === to.node && home !== undefined && home.nodeId !== to.nodeId
+      ? `the former ${to.node}`
+      : mount.home;
+    return { ...each, mount: { ...mount, source: moved(path) }, leftAt: each.leftAt || `${node}:${path}` };
+  });
+  return {
+    ...folders,
+    home: home && { ...home, ...to, fileId: "" },
+    volumes: folders.volumes.map((each) => ({ ...each, path: moved(each.path), node: to.node })),
+    excluded: folders.excluded.map(moved),
+    rootMounts,
+  };
 }
 
 /** Returns the path of the home that a mount shows; undefined unless it is a bind mount or in one of the covered folders. */

@@ -67,13 +67,13 @@ export class PlaceConsent {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
       };
-      await store.put({ ...original, id, application, path, volume, askedAtMs });
+      await store.put({ ...original, id, application, path, volume, askedAtMs, isAsked });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {
       using _lock = await store.lock(id);
       const place = await store.get(id);
-      if (place !== undefined) await store.put({ ...place, askedAtMs });
+      if (place !== undefined) await store.put({ ...place, askedAtMs, isAsked });
     }
     const kept = added.move();
     return () => kept.disposeAsync();

@@ -25,6 +25,8 @@ export interface Place extends PlacedFolder {
   application: string;
   /** When root last asked for this node as the application's home, milliseconds since the epoch. */
   askedAtMs: number;
+  /** Whether `checkout` has asked for it. Its volume has the files already, so it waits for no deployment. */
+  isAsked?: boolean;
   /** Whether the failing mount has taken the path. */
   isPlaced?: boolean;
   /** Inode number of the folder that was copied. Absent if it was missing, and may be created, or if another one has taken its path. */

@@ -1,110 +1,165 @@
 import assert from "node:assert/strict";
-import { readdirSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { OFFSITE_SETTINGS } from "../../agent/storage/backups/backup_records.ts";
+import { releasePlaces } from "../../agent/storage/places/whole_node.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { OffsiteSettingsSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { PlaceStore } from "../../runtime/places/place_store.ts";
 import { until } from "../support/until.ts";
-import { startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { startMountingNodes } from "./habits/mounting_nodes.ts";
+import { untilRecordsAgree } from "./nodes.ts";
 
-const VOLUME = "blog.data";
+const HEALTH = 'healthcheck: { test: [CMD, "true"], start_interval: 100ms }';
+const COMPOSE = `name: blog
+services: { web: { image: "web:1", ${HEALTH}, volumes: ["./data:/data", "cache:/cache"] } }
+volumes: { cache: }`;
 
-Deno.test("the volumes of a group follow the home of their application", async ({ step }) => {
+function write(path: string, text: string): void {
+  mkdirSync(dirname(path), { recursive: true });
+  writeFileSync(path, text);
+}
+
+Deno.test("checkout gives a project another home", async ({ step }) => {
   await using stack = new AsyncDisposableStack();
-  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const { nodes, nodes: [n1] } = stack.use(await startNodes(["n1", "n2"]));
-  for (const { engine, running } of nodes) {
-    engine.onExec = withoutShell();
-    // These nodes mount nothing, so they must not withdraw a home for lack of root's consent.
-    running.volumeRecords.homes.published = () => [];
-  }
-  const cli = async (line: string, code = 0) => {
-    const result = await runCli(line.split(" "), {
-      env: { HYPERCORE_API: `127.0.0.1:${n1.running.apiAddress.port}` },
-    });
-    assert.equal(result.code, code, result.out + result.err);
-    await untilRecordsAgree(nodes);
-    return result.out + result.err;
-  };
-  const holds = (node: TestNode) =>
-    n1.running.volumeRecords.holders().every(({ nodeName }) => nodeName === node.name);
-  const other = () => nodes.find((node) => !holds(node))!;
-  const makeHome = async ({ name, running }: TestNode) => {
-    const folders = [{ path: "/srv/blog/data", volume: VOLUME, original: "/srv/aside" }];
-    await running.volumeRecords.homes.publish("blog", { node: name, askedAtMs: Date.now(), folders });
-    await untilRecordsAgree(nodes);
-  };
-  const group = () => n1.running.volumeRecords.homes.of("blog")!.groups.at(0);
-  const untilHome = (node: TestNode) =>
-    until(`all volumes are on ${node.name}`, () => holds(node) && group()?.arrivedAtMs);
-  const web = {
-    image: "web:1",
-    healthcheck: { test: ["CMD", "true"], start_interval: "1s" },
-    volumes: ["./data:/data", "cache:/cache"],
-  };
-  Deno.writeTextFileSync(
-    `${dir}/compose.yaml`,
-    JSON.stringify({ services: { web }, volumes: { cache: {} } }),
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
   );
-  const up = `up -f ${dir}/compose.yaml -p blog --yes`;
-  await cli(up);
-  // A real engine does that at the first mount.
-  for (const name of [VOLUME, "blog_cache"]) {
-    Deno.mkdirSync(`${nodes.find(holds)!.dataDir}/volumes/${name}/data`, { recursive: true });
+  const { nodes, nodes: [n1, n2], onCreate } = stack.use(await startMountingNodes(["n1", "n2"]));
+  for (const { dataDir } of nodes) {
+    stack.defer(async () => void await Array.fromAsync(releasePlaces(dataDir)));
   }
+  const cli = async (line: string, { node = n1, at = ".", code = 0, answer = "" } = {}) => {
+    const { running, dataDir } = node;
+    const { out, err, ...result } = await runCli(line.split(" "), {
+      env: {
+        HYPERCORE_API: `127.0.0.1:${running.apiAddress.port}`,
+        HYPERCORE_DATA_DIR: dataDir,
+        HOME: `${dir}/home`,
+      },
+      files: { [`${dataDir}/token`]: "root" },
+      cwd: `${dir}/${at}`,
+      ...answer && { terminal: true, stdin: new Blob([answer]).stream() },
+    });
+    assert.equal(result.code, code, out + err);
+    await untilRecordsAgree(nodes);
+    return out + err;
+  };
+  const read = (path: string) => readFileSync(`${dir}/${path}`, "utf8");
+  const holders = () => n1.running.volumeRecords.holders().map(({ nodeName }) => nodeName).join();
+  /** What each container has found at its start. */
+  const found: string[] = [];
+  onCreate.set("web:1", ({ source }) => found.push(readFileSync(`${source}/rows`, "utf8")));
+  write(`${dir}/first/compose.yaml`, COMPOSE);
+  write(`${dir}/first/data/rows`, "1");
+  await cli("up -d", { at: "first" });
 
-  const liveFiles = () => readdirSync(`${nodes.find(holds)!.dataDir}/volumes/${VOLUME}/data`);
-  Deno.mkdirSync(`${dir}/data`);
-  for (const name of ["first", "second"]) {
-    Deno.writeTextFileSync(`${dir}/data/${name}`, "");
-    await cli(up);
-  }
-
-  await step("they wait for a restore, and a stopped service stays stopped", async () => {
-    await cli("stop blog");
-    const home = other();
-    {
-      const lock = await n1.running.placement.locks.take("app/blog", "a restore");
-      assert(lock.kind === "granted");
-      await using _locked = { [Symbol.asyncDispose]: () => lock.release() };
-      await makeHome(home);
-      await until("the return waits", () => group()?.awaited.includes("restore"));
-      assert.match(
-        await cli("apps blog"),
-        /is unavailable: its files are on n\d, and return after its deploy or restore has ended/,
-      );
-    }
-    await untilHome(home);
-    assert.match(
-      await cli("apps blog"),
-      /blog: stopped\n.* has the live files; the original .* is \/srv\/aside/,
+  await step("check, drain and offsite status name a plain path, and up offers --backup", async () => {
+    assert.match(await cli("check blog", { code: 2 }), /first\/data is unprotected[^]*up --backup/);
+    assert.match(await cli("drain n1", { code: 1 }), /first\/data is unprotected.*up --copies 2/);
+    await cli("uncordon n1");
+    const target = create(OffsiteSettingsSchema, {
+      target: { url: "/offsite" },
+      everySeconds: 3_600,
+      setAtMs: BigInt(Date.now()),
+    });
+    await n1.running.records.put(OFFSITE_SETTINGS, toBinary(OffsiteSettingsSchema, target), {
+      isSecret: true,
+    });
+    assert.match(await cli("offsite status", { code: 1 }), /lack \S+first\/data of blog/);
+    await cli("up -d --exclude-folder data", { at: "first" });
+    await cli("offsite status");
+    await cli("up -d --include-folder data", { at: "first" });
+    write(
+      `${dir}/wiki/compose.yaml`,
+      `services: { web: { image: "wiki:1", ${HEALTH}, volumes: ["./pages:/pages"] } }`,
     );
-    await cli("start blog");
+    assert.match(await cli("up -d", { at: "wiki", answer: "n\n" }), /lack \S+pages. Add --backup every=1h\?/);
+    await cli("down", { at: "wiki" });
+    await cli("offsite remove");
   });
 
-  await step("neither another checkout nor a rollback changes a folder in place", async () => {
-    Deno.writeTextFileSync(`${dir}/data/stale`, "");
-    for (const _deploy of [1, 2]) {
-      assert.match(await cli(up), /data is not sent, because its live files are at \/srv\/blog\/data on n\d/);
+  await step("a plain project names its data, and does not start without it", async () => {
+    assert.match(await cli("checkout blog"), /its home stays \S+first on n1/);
+    assert.match(
+      await cli("checkout blog second", { node: n2 }),
+      /missing: \S+second\/data, whose files are at n1:\S+first\/data/,
+    );
+    assert.match(await cli("up -d", { at: "first", code: 1 }), /its home is \S+second on n2/);
+    write(`${dir}/second/data/.gitkeep`, "");
+    assert.match(
+      await cli("up -d --yes", { node: n2, at: "second", code: 1 }),
+      /lacks the files .*web:\/data=switch/,
+    );
+    await cli("down blog");
+    write(`${dir}/second/data/rows`, "2");
+    await cli("up -d", { node: n2, at: "second" });
+    assert.deepEqual([found, holders()], [["1", "2"], "n2"]);
+  });
+
+  await step("a covered one waits for a restore, and a stopped service stays stopped", async () => {
+    await cli("up -d --yes --backup every=1h", { node: n2, at: "second" });
+    await cli("stop blog");
+    assert.match(
+      await cli("checkout blog first", { code: 1 }),
+      /it has files, which the live ones would hide/,
+    );
+    const { homes } = n1.running.volumeRecords;
+    const publish = homes.publish.bind(homes);
+    const locked = Promise.withResolvers<void>();
+    homes.publish = (...args) => locked.promise.then(() => publish(...args));
+    const moving = cli("checkout blog third");
+    await until("root has asked", async () => (await new PlaceStore(n1.dataDir).list()).length);
+    {
+      const lock = await n1.running.placement.locks.take("app/blog", "a restore").finally(locked.resolve);
+      assert(lock.kind === "granted");
+      await using _locked = { [Symbol.asyncDispose]: () => lock.release() };
+      await until("the return waits", () => homes.of("blog")!.groups.at(0)?.awaited.includes("restore"));
+      assert.match(
+        await cli("apps blog"),
+        /its files are on n2, and return after its deploy or restore has ended/,
+      );
     }
-    assert.match(await cli("rollback blog 2"), /left as it is, because it is in place/);
-    assert.deepEqual(liveFiles().sort(), ["first", "second"]);
+    await moving;
+    assert.deepEqual([read("third/data/rows"), holders()], ["2", "n1,n1"]);
+    assert.throws(() => read("second/data/rows"), /ENOTCONN/);
+    assert.match(await cli("apps blog"), /blog: stopped\n.*third on n1 has the live files/);
+    await cli("up -d", { at: "third" });
+  });
+
+  await step("restore asks, and is refused while another workload uses the folder", async () => {
+    assert.match(
+      await cli("restore blog", { answer: "n\n", code: 1 }),
+      /All files in \S+third go back[^]*Continue\?/,
+    );
+    write(
+      `${dir}/stats/compose.yaml`,
+      `services: { web: { image: "stats:1", ${HEALTH}, volumes: ["${dir}/third/data:/in:ro"] } }`,
+    );
+    await cli("up -d --yes", { at: "stats" });
+    assert.match(
+      await cli("restore blog --yes", { code: 1 }),
+      /stats uses \S+third too.*hypercore stop stats/,
+    );
+    await cli("down", { at: "stats" });
   });
 
   await step("neither the home nor its volume can be removed, also after down", async () => {
-    await cli("remove blog");
-    assert.match(
-      await cli(`volume remove ${VOLUME}`, 1),
-      /covered folder \/srv\/blog\/data .*--to-docker/,
-    );
-    assert.match(
-      await cli(`node remove ${nodes.find(holds)!.name} --yes`, 1),
-      /blog has \/srv\/blog\/data in place/,
-    );
+    await cli("down", { at: "third" });
+    assert.match(await cli(`volume remove ${dir}/third`, { code: 1 }), /--to-docker/);
+    assert.match(await cli("node remove n1 --yes", { code: 1 }), /blog has \S+third covered/);
   });
 
-  await step("without their application they stay together", async () => {
-    const home = other();
-    await makeHome(home);
-    await untilHome(home);
-    await cli(up);
+  await step("without their application, the volumes stay together", async () => {
+    await cli("checkout blog fourth", { node: n2 });
+    assert.deepEqual([read("fourth/data/rows"), holders(), existsSync(`${dir}/second`)], [
+      "2",
+      "n2,n2",
+      false,
+    ]);
+    await cli("up -d", { node: n2, at: "fourth" });
+    assert.equal(found.at(-1), "2");
   });
 });

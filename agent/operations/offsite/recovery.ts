@@ -263,6 +263,14 @@ export class Recovery {
       for (const { service } of apps.revision(name, record.revision)?.services ?? []) {
         outcome.warnings.push(...folderWarnings(`${name}/${service!.name}`, service!.template!));
       }
+      const { home, volumes } = apps.folders(name);
+      if (home !== undefined || volumes.length > 0) {
+        outcome.warnings.push(
+          `"${name}" needs a new home; run "hypercore checkout ${name} ${
+            home?.folder ?? "FOLDER"
+          }" as root on a node`,
+        );
+      }
       if (rollout.phase === "failed") {
         const retry = `"hypercore rollback ${name} ${
           apps.revision(name, record.revision)?.number

@@ -31,6 +31,7 @@ import { type Address, applicationId, type Uniqueness } from "../placement/uniqu
 import { isAdmin, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { withHome } from "../../spec/project_home.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
@@ -396,12 +397,7 @@ export class AppChanges {
     requireRoot(options.client, action);
     const lock = await locks.take(name, { action, ...options });
     try {
-      const folders = store.folders(name);
-      if (folders.home === undefined) return;
-      await store.putFolders(name, {
-        ...folders,
-        home: { ...folders.home, node, nodeId, folder, fileId: "" },
-      });
+      await store.putFolders(name, withHome(store.folders(name), { node, nodeId, folder }));
     } finally {
       await lock.release(nodeId);
     }

@@ -87,7 +87,7 @@ export class AppHomes {
     if (holder === undefined) return `its volume ${volume} no longer exists`;
     const place = `its files are on ${holder.nodeName}`;
     if (home.isLost) {
-      return `${home.node} is lost, and ${place}; for a new home, run "hypercore up --in-place" as root in the project's folder on a node`;
+      return `${home.node} is lost, and ${place}; for a new home, run "hypercore checkout ${home.application} FOLDER" as root on a node`;
     }
     const isDown = core.unreachable([home.nodeId]).length > 0;
     if (holder.nodeId === home.nodeId) {
@@ -103,7 +103,7 @@ export class AppHomes {
   #wayBack(volume: string, { application, node }: Home): string {
     const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
     return service === undefined
-      ? `"hypercore up --in-place" on ${node}`
+      ? `"hypercore checkout ${application} FOLDER" as root on ${node}`
       : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
   }
 

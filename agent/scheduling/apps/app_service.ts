@@ -140,8 +140,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     async getProject({ application, homeFolder }, context) {
       checkAppName(application, `check out "${application.slice(0, 64)}"`);
-      if (homeFolder !== "") await changes.takeHome(application, homeFolder, optionsOf(context));
-      return changes.project(application);
+      if (homeFolder === "") return changes.project(application);
+      await changes.takeHome(application, homeFolder, optionsOf(context));
+      return {};
     },
     beginCopy: (request, context) => options.originCopies.begin(request, optionsOf(context)),
     async cancelCopy(request, context) {

@@ -10,10 +10,12 @@ import { commonFolder, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 
 export interface LeftVolumesOptions {
   nodeId: string;
+  store: Pick<AppStore, "folders">;
   core: Pick<ClusterCore, "replicas">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders" | "declaredBy">;
   network: Pick<PeerNetwork, "client">;
@@ -31,7 +33,7 @@ export interface LeftGroup {
 }
 
 /**
- * A service that mounts another application's folder in place follows that to a new home. It cannot move, so its deployment brings the
+ * A service that mounts a real path, or another application's covered folder, follows that to a new home. It cannot move, so its deployment brings the
  * volumes that it has left behind.
  */
 export class LeftVolumes {
@@ -46,7 +48,7 @@ export class LeftVolumes {
       ...volumeRecords.declaredBy(slotId({ application, service, slot: 1 })),
     ];
     return groupsOf(all, volumesOf).flatMap(({ members, volumes }) => {
-      const home = members.map((service) => this.#followedHome(service)).find(Boolean);
+      const home = members.map((service) => this.#followedHome(service, application)).find(Boolean);
       if (home === undefined) return [];
       const services = members.map(({ name }) => name);
       const away = volumes.map((name) => volumeRecords.holders(name))
@@ -90,9 +92,11 @@ export class LeftVolumes {
     );
   }
 
-  #followedHome({ template }: Service) {
+  #followedHome({ template }: Service, application: string) {
     const named = namedNode(template!);
     if (named === undefined) return undefined;
+    const own = this.options.store.folders(application).home;
+    if (own?.node === named && pinnedFolders(template!).length > 0) return { ...own, application };
     return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>
       !isLost && node === named && commonFolder(pinnedFolders(template!), folders.map(({ path }) => path))
     );

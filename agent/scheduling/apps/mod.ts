@@ -215,6 +215,7 @@ export function openApps(options: AppsOptions): Apps {
     defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     uniqueness,
     leftVolumes: new LeftVolumes({
+      store,
       nodeId,
       core,
       volumeRecords,

@@ -67,7 +67,7 @@ export class Reconciler {
     // An agent that was started by hand could run no program once its working directory has gone.
     if (isWithin(presentDirectory() ?? "/", locationOf(place))) Deno.chdir("/");
     if (!place.isPlaced) {
-      if (!apps.servesWith(place.application, place)) return;
+      if (!place.isAsked && !apps.servesWith(place.application, place)) return;
       place = await transitions.take(place);
     }
     if (

@@ -76,11 +76,11 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { apps } = await import("./apps.ts");
       finish(await apps(app, options, io));
     });
-  clientCommand(program, "checkout").description("write an application's Compose files into a new folder")
+  clientCommand(program, "checkout").description("bring an application's project into a folder")
     .addArgument(argument("<app>", "name of an application", parseName))
-    .argument("[folder]", "the folder to create (default: the application's name)")
+    .argument("[folder]", "as root on a node, its new home (default: a copy in ./APP)")
     .action(async (app, folder, options) => {
-      const { checkout } = await import("./checkout.ts");
+      const { checkout } = await import("./checkout/mod.ts");
       finish(await checkout(app, folder, options, io));
     });
   clientCommand(program, "rollback").description("return an application to an earlier revision")

@@ -24,8 +24,7 @@ export function formerHomeFinding({ application, node, folders }: Home): Finding
     text: `${node} is no longer its home, so every access to ${
       someOf(folders.map(({ path }) => path))
     } fails there`,
-    remedy:
-      `as root in the project's folder on ${node}, "hypercore up --no-in-place" clears these paths, and ` +
-      `"hypercore up --in-place" makes it the home again; both also deploy that folder's Compose file`,
+    remedy: `as root on ${node}, "hypercore checkout ${application} FOLDER" takes the project back, and ` +
+      `"hypercore volume remove ${folders[0].path}" releases that path and keeps the data`,
   };
 }

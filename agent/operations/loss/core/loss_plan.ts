@@ -123,8 +123,7 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       ),
       ...groups.flatMap(groupWarnings),
       ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application }) =>
-        `${application} loses its home; for a new one, run "hypercore checkout ${application}" as root on a node, ` +
-        'and "hypercore up --no-build --in-place" in that folder'
+        `${application} loses its home; for a new one, run "hypercore checkout ${application} FOLDER" as root on a node`
       ),
       ...lowered.map(({ register, count }) => loweredWarning(register, count)),
     ],

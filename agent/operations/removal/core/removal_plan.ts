@@ -78,8 +78,8 @@ export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
     plan.obstacles.push(
       `${application} has ${
         someOf(folders.map(({ path }) => path))
-      } in place on it; make another node its home with ` +
-        `"hypercore up --in-place" there; or, ${adviseEndOfHome(self.name)}`,
+      } covered on it; make another node its home with ` +
+        `"hypercore checkout ${application} FOLDER" there; or, ${adviseEndOfHome(self.name)}`,
     );
   }
   placeUsers(plan, scene);

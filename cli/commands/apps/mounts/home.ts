@@ -10,6 +10,7 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
+import { leftFilesProblem } from "./left_files.ts";
 import { isRootOnNode } from "./root.ts";
 
 /** Returns `Application.home` for a deployment or job. Throws {@linkcode CommandError} if the application has its home elsewhere. */
@@ -31,7 +32,8 @@ export function planHome(
     isDeployed: known.isDeployed,
     exists: existsSync,
   });
-  if (problem !== undefined) throw new CommandError(printable(`${action}: ${problem}`, Infinity));
+  const reason = problem ?? (home && leftFilesProblem({ project, known, options }));
+  if (reason !== undefined) throw new CommandError(printable(`${action}: ${reason}`, Infinity));
   return home;
 }
 

@@ -177,6 +177,7 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
 
   /**
    * Makes this folder of the called node the home, if the application has one. It needs the token in that node's data directory.
+   * The response is empty then.
    *
    * @generated from field: string home_folder = 10;
    */

@@ -1,55 +1,47 @@
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
-import { RootAccess } from "../../../agent/node/root_access.ts";
-import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
-import type { GetProjectResponse, ProjectFile } from "../../../proto/gen/hypercore/v1/project_pb.ts";
-import { runCommand } from "../../../runtime/lib/command.ts";
-import { ignoreMissing } from "../../../runtime/lib/files.ts";
-import { shellWord } from "../../../runtime/lib/text.ts";
-import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { fileProblem } from "../../compose/local_files.ts";
-import { nameOfFolder } from "../../compose/model/project_files.ts";
-import { CommandError, exitCode } from "../../exit.ts";
-import { untilInterrupted } from "../../interrupt.ts";
-import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { formatLines, printable } from "../../output/mod.ts";
-import { lastPart, merge, withExtracted } from "../workloads/cp.ts";
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { FileService } from "../../../../proto/gen/hypercore/v1/files_pb.ts";
+import type { ProjectFile } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { runCommand } from "../../../../runtime/lib/command.ts";
+import { ignoreMissing } from "../../../../runtime/lib/files.ts";
+import { type Api, apiError } from "../../../client/mod.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { printable } from "../../../output/mod.ts";
+import { lastPart, merge, withExtracted } from "../../workloads/cp.ts";
 
 /** Folder of a checkout that has the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";
+const WRITES_COPY = "without a folder, this command writes a copy";
 /** Arguments of `find` that clear setuid and setgid bits. Unlike Deno, it reaches the files whose names are not UTF-8. */
 const CLEAR_SET_ID = "-type f ( -perm -4000 -o -perm -2000 ) -exec chmod ug-s {} +".split(" ");
 
-interface Checkout {
+/** One run of `hypercore checkout`. */
+export interface Checkout {
   application: string;
   /** Absolute. */
   folder: string;
+  /** Prefix of error messages. */
+  action: string;
+  interrupt: Interrupt;
+  options: ClientOptions;
   api: Api;
-  signal: AbortSignal;
+  io: Io;
 }
 
 /**
- * Runs `hypercore checkout APP [FOLDER]`. Any token that may deploy the application has chosen the paths and contents, so nothing is
- * written outside the new folder.
+ * Writes a project's files into a new folder, and returns what is still missing of them. Any token that may deploy the application has
+ * chosen the paths and contents, so nothing is written outside that folder. Throws {@linkcode CommandError}.
  */
-export async function checkout(
-  application: string,
-  given: string | undefined,
-  options: ClientOptions,
-  io: Io,
-): Promise<number> {
-  const api = connectApi(options, io);
-  const action = `Cannot check out "${application}"`;
-  const folder = resolve(io.cwd(), given ?? application);
-  using interrupt = untilInterrupted(io);
-  const { signal } = interrupt;
-  const answer = await api.client(AppService).getProject({ application }, { signal })
-    .catch(api.failure(action, interrupt));
-  const { files, missing } = answer.project!;
+export async function writeStoredFiles(files: readonly ProjectFile[], checkout: Checkout): Promise<string[]> {
+  const { application, folder, action, interrupt, options } = checkout;
+  const missing: string[] = [];
   const writeAll = async (folder: string) => {
-    for (const file of files) missing.push(...await write(file, { application, folder, api, signal }));
+    for (const file of files) missing.push(...await write(file, { ...checkout, folder }));
   };
   // Whichever agent is called, the workloads of this machine may have a folder around the new one.
   const isNode = Deno.uid() === 0 && existsSync(options.dataDir);
@@ -65,8 +57,18 @@ export async function checkout(
       () => new CommandError(`${action} to "${printable(folder)}": ${printable(reason)}`),
     );
   }
-  await io.out(formatLines(reportOf(answer, { application, folder })));
-  return exitCode.ok;
+  return missing;
+}
+
+/** Returns what an existing folder lacks of the files that the latest deployment has read. */
+export function compareStoredFiles(files: readonly ProjectFile[], folder: string): string[] {
+  return files.filter(({ service }) => service === "").flatMap(({ path, data = new Uint8Array() }) => {
+    const local = resolve(folder, path);
+    if (!existsSync(local)) return `${path}; ${WRITES_COPY}`;
+    const isSame = statSync(local).isFile() && statSync(local).size === data.length &&
+      readFileSync(local).equals(data);
+    return isSame ? [] : `the deployed version of ${path}; ${WRITES_COPY}`;
+  });
 }
 
 /** Creates a private folder, and removes it again if `fill` fails. */
@@ -83,7 +85,7 @@ async function createFolder(folder: string, fill: (folder: string) => Promise<vo
 /** Writes a file or folder. Returns what is still missing of it. */
 async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
   const { path, data, service, uid, gid } = file;
-  const { application, folder, api, signal } = checkout;
+  const { application, folder, api, interrupt: { signal } } = checkout;
   const local = isAbsolute(path) ? OUTSIDE + path : path;
   const target = join(folder, local);
   if (local.split("/").includes("..")) throw new Error(`its path "${path}" leaves the project`);
@@ -97,7 +99,7 @@ async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
     } catch (error) {
       signal.throwIfAborted();
       return [
-        `${path}, which is in a volume (${apiError(`Cannot read it in ${service}`, api, error).message})`,
+        `${path} (${apiError(`Cannot read it in ${service}`, api, error).message})`,
       ];
     }
   } else if (file.isDirectory) {
@@ -128,7 +130,7 @@ async function makeParents(path: string, folder: string): Promise<void> {
 /** Puts the entry `name` of an archive at `target`, without setuid bits. */
 function unpack(
   archive: AsyncIterable<{ data: Uint8Array }>,
-  { name, target, folder, signal }: Checkout & { name: string; target: string },
+  { name, target, folder, interrupt: { signal } }: Checkout & { name: string; target: string },
 ): Promise<void> {
   const options = { directory: folder, keepsOwners: Deno.uid() === 0, keepsModes: true, signal };
   return withExtracted(archive, options, async (draft) => {
@@ -137,24 +139,4 @@ function unpack(
     if (code !== 0) throw new Error(stderr.split("\n")[0]);
     await merge(join(draft, name), target);
   });
-}
-
-function reportOf(
-  { project, revision, cause }: GetProjectResponse,
-  { application, folder }: Pick<Checkout, "application" | "folder">,
-): string[] {
-  const { dataFolders, missing } = project!;
-  const flags = [...nameOfFolder(folder) === application ? [] : ["-p", application], ...project!.arguments];
-  return [
-    `wrote revision ${revision} of ${application} to ${folder}; it was deployed from ${project!.folder}`,
-    ...cause === "deploy"
-      ? []
-      : [`its latest change was "${cause}"; --dry-run shows whether the files differ`],
-    ...dataFolders.length === 0 ? [] : [`the data of ${dataFolders.join(", ")} stays in the cluster`],
-    ...missing.map((each) => `missing: ${each}`),
-    `whoever may deploy ${application} has chosen these files and links, so read them first`,
-    `go on there with: hypercore ${
-      [...flags.map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word)), "up", "--no-build"].join(" ")
-    }`,
-  ];
 }

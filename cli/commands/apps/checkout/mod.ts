@@ -1,0 +1,83 @@
+/** `hypercore checkout`: brings a project into a folder. new_home.ts makes that its home, and stored_files.ts writes what no volume has. */
+
+import { resolve } from "node:path";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { shellWord } from "../../../../runtime/lib/text.ts";
+import { connectApi } from "../../../client/mod.ts";
+import { nameOfFolder } from "../../../compose/model/project_files.ts";
+import { exitCode } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { isRootOnNode } from "../mounts/root.ts";
+import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
+import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
+
+/** Runs `hypercore checkout APP [FOLDER]`. A folder that root names on a node becomes the application's home, if it has one. */
+export async function checkout(
+  application: string,
+  given: string | undefined,
+  options: ClientOptions,
+  io: Io,
+): Promise<number> {
+  const api = connectApi(options, io);
+  const action = `Cannot check out "${application}"`;
+  using interrupt = untilInterrupted(io);
+  const fail = api.failure(action, interrupt);
+  const apps = api.client(AppService);
+  const folder = resolve(io.cwd(), given ?? application);
+  const checkout = { application, folder, action, interrupt, options, api, io };
+  const known = await apps.getFolders({ application }, interrupt.callOptions).catch(fail);
+  const home = given !== undefined && isRootOnNode(checkout) ? await planNewHome(known, checkout) : undefined;
+  // Its folders outlive an application, but its stored files do not.
+  const stored = home === undefined || known.isDeployed
+    ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
+    : undefined;
+  const lines = await bringFiles(stored, { home, checkout });
+  if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
+  const kept = home === undefined ? known.folders?.home : undefined;
+  const flags = [
+    ...nameOfFolder(folder) === application ? [] : ["-p", application],
+    ...stored?.project?.arguments ?? [],
+  ]
+    .map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word));
+  lines.push(
+    kept === undefined
+      ? `go on there with: hypercore ${[...flags, home?.isCovered ? "up" : "deploy --no-build"].join(" ")}`
+      : `its home stays ${kept.folder} on ${kept.node}; "hypercore checkout ${application} FOLDER", as root on a node, moves that`,
+  );
+  await io.out(formatLines(lines));
+  return exitCode.ok;
+}
+
+/** Writes the stored files, unless the new home has its own. Returns the lines of the report. */
+async function bringFiles(
+  stored: GetProjectResponse | undefined,
+  { home, checkout }: { home: NewHome | undefined; checkout: Checkout },
+): Promise<string[]> {
+  if (stored === undefined) {
+    return home?.isCovered || home?.hasFiles
+      ? []
+      : ['missing: the Compose files, which "down" has removed from the cluster'];
+  }
+  const { revision, cause } = stored;
+  const project = home === undefined ? stored.project! : withoutLiveFiles(stored.project!, home);
+  const { application, folder } = checkout;
+  const listed = (missing: string[]) => [...project.missing, ...missing].map((each) => `missing: ${each}`);
+  if (home?.isCovered || home?.hasFiles) return listed(compareStoredFiles(project.files, folder));
+  if (home?.isEmpty) await Deno.remove(home.folder);
+  const missing = await writeStoredFiles(project.files, checkout);
+  return [
+    `wrote revision ${revision} of ${application} to ${folder}; it was deployed from ${project.folder}`,
+    ...cause === "deploy"
+      ? []
+      : [`its latest change was "${cause}"; --dry-run shows whether the files differ`],
+    ...project.dataFolders.length === 0
+      ? []
+      : [`the data of ${project.dataFolders.join(", ")} stays in the cluster`],
+    ...listed(missing),
+    `whoever may deploy ${application} has chosen these files and links, so read them first`,
+  ];
+}

@@ -1,0 +1,182 @@
+/** Makes a folder of this node the home of an application, without a deployment. Each step can be repeated. */
+
+import { existsSync, readdirSync, statSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { adviseNodeLost } from "../../../../agent/spec/advice.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { withHome } from "../../../../agent/spec/project_home.ts";
+import {
+  type AppFolders,
+  AppService,
+  type GetFoldersResponse,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { sleep } from "../../../../runtime/lib/async.ts";
+import { MOVING, readOperations, showProgress } from "../../../client/operations.ts";
+import { enteredFolder } from "../../../compose/in_place.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts";
+import { lacksFiles } from "../mounts/left_files.ts";
+import type { Checkout } from "./stored_files.ts";
+
+/** Time for which the command waits while no data is on its way, milliseconds. A failover may have to come first. */
+const PATIENCE_MS = 180_000;
+const POLL_MS = 500;
+
+/** What {@linkcode takeHome} does. */
+export interface NewHome {
+  readonly node: string;
+  /** Absolute, without symbolic links. */
+  readonly folder: string;
+  /** Whether a volume has the whole folder. */
+  readonly isCovered: boolean;
+  /** Whether it exists as a plain folder with files, which stay; or as an empty one. */
+  readonly hasFiles: boolean;
+  readonly isEmpty: boolean;
+  /** The application's record afterwards. */
+  readonly record: AppFolders;
+  /** The covered folders, and the volumes that other applications share. */
+  readonly mounts: readonly { path: string; volume: string; isShared?: boolean }[];
+  /** The other paths at which this node has mounted them so far. */
+  readonly formerPaths: readonly string[];
+}
+
+/** Returns undefined for an application that needs no home. Throws {@linkcode CommandError} if a mount would hide files, or cannot be made. */
+export async function planNewHome(
+  known: GetFoldersResponse,
+  checkout: Checkout,
+): Promise<NewHome | undefined> {
+  const { application, action, options } = checkout;
+  const { folders, node, nodeId } = known;
+  const shared = ownSharedVolumes({ known }).map((volume) => ({
+    volume,
+    path: sharedVolumePath(volume, checkout),
+    isShared: true,
+  }));
+  if (folders?.home === undefined && !folders?.volumes.length && shared.length === 0) return undefined;
+  const refusal = (path: string, reason: string) =>
+    new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
+  const root = new RootAccess(options.dataDir, application);
+  const present = (await root.places()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
+  // A path that fails cannot be resolved.
+  const entered = enteredFolder(checkout.folder, present);
+  if (entered?.rest) throw refusal(checkout.folder, `it lies in ${entered.path}; name a folder outside that`);
+  const folder = entered?.path ?? await root.realPath(checkout.folder);
+  if (folder === undefined) throw refusal(checkout.folder, "a workload can change where that path leads");
+  const record = withHome(folders!, { node, nodeId, folder });
+  const mounts = [...record.volumes.map(({ path, volume }) => ({ path, volume })), ...shared];
+  for (const { path } of mounts.filter(({ path }) => !present.some((each) => each.path === path))) {
+    const obstacle = await root.placeObstacle(path);
+    if (obstacle !== undefined) throw refusal(path, obstacle);
+    if (isOccupied(path)) throw refusal(path, "it has files, which the live ones would hide; rename it");
+  }
+  const isCovered = mounts.some(({ path }) => path === folder);
+  if (entered !== undefined && !isCovered) {
+    throw refusal(folder, "it is one of its covered folders; name another");
+  }
+  const exists = !isCovered && existsSync(folder);
+  if (exists && !statSync(folder).isDirectory()) throw refusal(folder, "it is not a folder");
+  const hasFiles = exists && readdirSync(folder).length > 0;
+  const formerPaths = present.map(({ path }) => path).filter((path) =>
+    !mounts.some((each) => each.path === path)
+  );
+  return { node, folder, isCovered, hasFiles, isEmpty: exists && !hasFiles, record, mounts, formerPaths };
+}
+
+/** Stores the home, and waits until its paths have the live files. Returns the lines of the report. Throws {@linkcode CommandError}. */
+export async function takeHome(
+  { node, folder, mounts, formerPaths }: NewHome,
+  checkout: Checkout,
+): Promise<string[]> {
+  const { application, action, interrupt, options, api } = checkout;
+  const fail = api.failure(action, interrupt);
+  const root = new RootAccess(options.dataDir, application);
+  await api.client(AppService).getProject({ application, homeFolder: folder }, interrupt.callOptions).catch(
+    fail,
+  );
+  for (const { path, isShared } of mounts) {
+    // As in Docker, only root gets to the files of a volume.
+    await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
+  }
+  await root.allowInPlace(mounts, { isAsked: true }).catch(fail);
+  await awaitFiles(checkout);
+  for (const path of formerPaths) await root.endPlace(path).catch(fail);
+  await api.client(PlaceService).settle({ application, awaitsInspection: true }, interrupt.callOptions).catch(
+    fail,
+  );
+  return [
+    `${folder} on ${node} is the home of ${application}`,
+    ...mounts.map(({ path }) => `${path} has the live files; a shell that is there needs "cd ."`),
+    ...formerPaths.map((path) => `the path ${path} is removed`),
+  ];
+}
+
+/** Returns the lines about the real paths whose files have stayed behind. */
+export function lackingPaths({ node, record }: NewHome): string[] {
+  const lines = record.rootMounts
+    .filter(({ mount, leftAt }) =>
+      mount!.type === "bind" && !["", `${node}:${mount!.source}`].includes(leftAt)
+    )
+    .flatMap(({ mount, leftAt }) => {
+      if (lacksFiles(mount!)) return `missing: ${mount!.source}, whose files are at ${leftAt}`;
+      return mount!.readOnly ? [] : `warning: ${mount!.source} may be older than ${leftAt}`;
+    });
+  return lines.length === 0 ? [] : [
+    ...new Set(lines),
+    'the services keep the former paths until the next "up"; before that, run "down", and copy these files with their owners',
+  ];
+}
+
+/** Returns a project without what its covered folders bring, and without the files that services write: a copy of those would be stale. */
+export function withoutLiveFiles(project: Project, { folder, record, isCovered }: NewHome): Project {
+  const live = [
+    ...record.volumes.map(({ path }) => path),
+    ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
+  ];
+  const files = project.files.filter(({ path, service }) =>
+    // With `.:/app`, a Compose file is in a path that a service writes.
+    !(service === "" ? record.volumes.map(({ path }) => path) : live).some((each) =>
+      isWithin(resolve(folder, path), each)
+    )
+  );
+  // The others name a path within the folder.
+  const missing = project.missing.filter((text) => !isCovered || /^the variable |(^| )\//.test(text));
+  return { ...project, files, missing, dataFolders: [] };
+}
+
+async function awaitFiles({ application, action, interrupt, api, io }: Checkout): Promise<void> {
+  const fail = api.failure(
+    `Cannot wait for the files of "${application}", which come nevertheless`,
+    interrupt,
+  );
+  await using _progress = showProgress(api, { io, application, kinds: MOVING });
+  let idleMs = 0;
+  for (let isFirst = true;; isFirst = false) {
+    const { places } = await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(
+      fail,
+    );
+    const awaited = places.find(({ state }) => state !== "live");
+    if (awaited === undefined) return;
+    if (isFirst) await io.err("waiting for the files to come to this node\n");
+    idleMs = (await readOperations(api, { application })).length > 0 ? 0 : idleMs + POLL_MS;
+    if (idleMs >= PATIENCE_MS) {
+      const { home } = await api.client(AppService).getFolders({ application }).catch(fail);
+      const reason = awaited.problem || home?.folders.find(({ absence }) => absence !== "")?.absence;
+      throw new CommandError(printable(
+        `${action}: this node is its home now, but ${awaited.path} is unavailable: ${
+          reason ?? "its volume is not mounted"
+        }; ` +
+          `if the node with the files does not return, ${adviseNodeLost()}`,
+        Infinity,
+      ));
+    }
+    await sleep(POLL_MS, interrupt.signal).catch(fail);
+  }
+}
+
+function isOccupied(folder: string): boolean {
+  return existsSync(folder) && readdirSync(folder).some((name) => name !== "lost+found");
+}

@@ -1,0 +1,39 @@
+/** Keeps the first deployment after a `checkout` from starting a service on an empty folder, while its files are elsewhere. */
+
+import { existsSync, statSync } from "node:fs";
+import { mountName } from "../../../../agent/spec/mount_sources.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { Deployment } from "../deployment.ts";
+
+/** What a clone has of a folder with data. */
+const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore", "lost+found"];
+
+/** Returns which bind mounts lack the files that they had at the former home, with the ways out; undefined if none does. */
+export function leftFilesProblem(
+  { project, known: { folders, node }, options }: Pick<Deployment, "project" | "known" | "options">,
+): string | undefined {
+  const switched = (options.mountData ?? []).filter(({ keeps }) => !keeps).map(mountName);
+  const lacking = (folders?.rootMounts ?? []).flatMap(({ service, mount: former, leftAt }) => {
+    const name = mountName({ service, target: former!.target });
+    const mount = project.application.services.find((each) => each.name === service)?.template?.mounts
+      .find(({ type, target }) => type === "bind" && target === former!.target);
+    if (leftAt === "" || mount === undefined || switched.includes(name)) return [];
+    const path = realPath(mount.source);
+    const isLive = leftAt === `${node}:${path}` || folders!.volumes.some((each) => isWithin(path, each.path));
+    return isLive || !lacksFiles(mount) ? [] : { name, text: `${path} lacks the files of ${leftAt}` };
+  });
+  if (lacking.length === 0) return undefined;
+  const flags = lacking.map(({ name }) => `--mount-data ${name}=switch`).join(" ");
+  return `${[...new Set(lacking.map(({ text }) => text))].join(", and ")}; ` +
+    `copy them after "hypercore down", or start without them with ${flags}`;
+}
+
+/** Reports whether the source of a bind mount is missing, or is a writable folder without data. */
+export function lacksFiles({ source, readOnly }: Mount): boolean {
+  if (!existsSync(source)) return true;
+  if (readOnly || !statSync(source).isDirectory()) return false;
+  for (const { name } of Deno.readDirSync(source)) if (!PLACEHOLDERS.includes(name)) return false;
+  return true;
+}

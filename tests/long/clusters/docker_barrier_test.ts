@@ -1,0 +1,107 @@
+/** Part of `make test-long NAME=clusters`: a real Docker engine and an application never write the same real path. */
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { planBarrier } from "../../../cli/commands/apps/docker/writers.ts";
+import { ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { step } from "../../e2e/support/live_cluster.ts";
+import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
+import { TestDocker } from "../../support/docker.ts";
+import { fake } from "../../support/fake.ts";
+import { busyboxImage } from "../../support/images.ts";
+
+const UP = ["up", "--detach", "--yes"];
+const COMPOSE = `services:
+  db: { image: "${BASE_IMAGE}", restart: always, stop_signal: SIGKILL, volumes: ["./data:/data"] }`;
+
+Deno.test("Docker and an application take turns with a plain project", async (t) => {
+  await using agent = await LiveAgent.start();
+  await using docker = await TestDocker.start(agent.host);
+  await docker.load(busyboxImage(), BASE_IMAGE);
+  await docker.ok("tag", BASE_IMAGE, "manager");
+  await loadBaseImage(agent);
+  const shop = await DockerProject.create("stacks/shop", {
+    agent,
+    docker,
+    files: { "compose.yaml": COMPOSE },
+  });
+  const cli = async (args: string[], expected = 0) => {
+    const { code, out, err } = await shop.hypercore(args);
+    assert.equal(code, expected, out + err);
+    assert.doesNotMatch(err, /Docker may be/);
+    return err;
+  };
+  const assertBlocked = async (...habits: string[]) => {
+    for (const habit of habits) await assert.rejects(shop.compose(...habit.split(" ")), habit);
+    assert.equal(await docker.ok("ps", "--quiet"), "");
+  };
+
+  await step(t, "up and run are refused while Docker writes", async () => {
+    await shop.compose("up", "--detach");
+    for (
+      const args of [UP, [...UP, "--no-from-docker"], [...UP, "-p", "other"], ["run", "--rm", "db", "true"]]
+    ) {
+      assert.match(await cli(args, args[0] === "run" ? 125 : 1), /shop-db-1 writes \S+\/data, .*docker compose stop/);
+    }
+    assert.deepEqual(await agent.list(), []);
+  });
+
+  await step(t, "so is up while the engine does not answer", async () => {
+    const root = (await docker.ok("info", "--format={{.DockerRootDir}}")).trim();
+    const start = fake<Parameters<typeof planBarrier>[0]>({
+      project: {
+        folder: shop.dir,
+        application: create(ApplicationSchema, {
+          name: "shop",
+          services: [{ template: { mounts: [{ type: "bind", source: `${shop.dir}/data` }] } }],
+        }),
+      },
+      io: {
+        environment: () => ({ ...shop.env, DOCKER_HOST: `unix://${agent.dir}/absent.sock` }),
+        readTextFile: () => JSON.stringify({ "data-root": root }),
+      },
+    });
+    await assert.rejects(planBarrier(start), /does not answer, and its container shop-db-1 can write/);
+  });
+
+  await step(t, "Docker cannot start the project from up until down", async () => {
+    await shop.compose("stop");
+    await cli(UP);
+    await assertBlocked("start", "up --detach", "run --detach db");
+    await cli(["stop"]);
+    await assertBlocked("up --detach");
+    await cli(["down"]);
+    await shop.compose("up", "--detach");
+    assert.deepEqual(await shop.containers(), ["db running always"]);
+    await shop.compose("down");
+  });
+
+  await step(
+    t,
+    "a refused first deploy leaves no barrier, and one without containers outlasts a prune",
+    async () => {
+      await agent.ok("cordon", "n1");
+      await cli(UP, 1);
+      await shop.compose("run", "--rm", "db", "true");
+      await agent.ok("uncordon", "n1");
+      await cli(UP);
+      await docker.ok("system", "prune", "--force");
+      await assertBlocked("up --detach");
+    },
+  );
+
+  await step(t, "a container may manage the folder around it, but not return to its data", async () => {
+    await docker.ok("run", "--detach", `--volume=${agent.dir}/stacks:/stacks`, "manager");
+    await docker.ok(
+      "create",
+      "--name=stray",
+      "--restart=always",
+      `--volume=${shop.dir}/data:/data`,
+      "manager",
+    );
+    assert.match(await cli(UP, 1), /docker update --restart=no stray/);
+    await docker.ok("update", "--restart=no", "stray");
+    await cli(UP);
+  });
+});
