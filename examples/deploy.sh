@@ -66,4 +66,5 @@ case $example in
     image nginx '{"Cmd":["nginx","-g","daemon off;"]}' nginx nginx-common
     ;;
 esac
-"${hypercore[@]}" deploy --file "$root/examples/$example/compose.yaml" "$@"
+# With copies of its files, nothing is mounted from or in this checkout, and it can be deleted.
+"${hypercore[@]}" deploy --no-in-place --file "$root/examples/$example/compose.yaml" "$@"

@@ -15,6 +15,8 @@ export interface VolumeMount extends MountPoint {
    * same target, the part is a file that begins with that content.
    */
   subpath?: string;
+  /** Whether the container must not start while that part is missing. The caller checks that. */
+  awaitsSubpath?: boolean;
   /** Whether it stays empty instead of being filled with the image's files. */
   isNoCopy?: boolean;
   /** Its least size, if it is a disk image. */

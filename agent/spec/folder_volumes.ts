@@ -66,5 +66,13 @@ export function asRealPaths(request: VmSpawnRequest): VmSpawnRequest {
 }
 
 function volumeMount({ source, subpath, target, readOnly }: Mount): Mount {
-  return create(MountSchema, { type: "volume", source, subpath, target, readOnly, noCopy: true });
+  return create(MountSchema, {
+    type: "volume",
+    source,
+    subpath,
+    target,
+    readOnly,
+    noCopy: true,
+    awaitsSubpath: true,
+  });
 }

@@ -33,7 +33,14 @@ export type MountFields =
   & Partial<
     Pick<
       Mount,
-      "pinned" | "subpath" | "noCopy" | "createSource" | "propagation" | "tmpfsOptions" | "snapshots"
+      | "pinned"
+      | "subpath"
+      | "awaitsSubpath"
+      | "noCopy"
+      | "createSource"
+      | "propagation"
+      | "tmpfsOptions"
+      | "snapshots"
     >
   >;
 
@@ -78,7 +85,7 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
 }
 
 function volumeMount(
-  { source: name, target, readOnly, subpath, noCopy, sizeBytes, snapshots }: MountFields,
+  { source: name, target, readOnly, subpath, awaitsSubpath, noCopy, sizeBytes, snapshots }: MountFields,
 ): ContainerMount {
   if (!isVolumeName(name)) throw new Error(`"${name}" is not a valid volume name: ${VOLUME_NAME_RULE}`);
   if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
@@ -93,6 +100,7 @@ function volumeMount(
     ...sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) },
     ...snapshots && { hasSnapshots: true },
     ...subpath && { subpath },
+    ...awaitsSubpath && { awaitsSubpath },
     ...noCopy && { isNoCopy: true },
   };
 }

@@ -1,3 +1,4 @@
+import { posix } from "node:path";
 import {
   isVolumeSize,
   MAX_COPIES,
@@ -14,25 +15,33 @@ const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: fa
 const IGNORED_OPTIONS = ["", "rw", "z", "Z", "cached", "delegated", "consistent", "U"];
 const PROPAGATION = /^r?(private|slave|shared)$/;
 
-/** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
+/** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. A relative one stays so. */
 export function parseVolume(text: string): MountFields & { copies?: number; minCopies?: number } {
   const [source, target = "", options = "", ...more] = text.split(":");
-  if (/^[.~]/.test(source)) {
+  if (source.startsWith("~")) {
     throw new Error(`"${printable(source)}" is neither a volume nor an absolute path of the node`);
   }
   if (more.length > 0 || target === "") {
     throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro`);
   }
-  const bind = source.startsWith("/") && { type: "bind", createSource: true };
+  const bind = /^[./]/.test(source) && { type: "bind", createSource: true };
   const { own = [], others = [] } = Object.groupBy(
     options.split(","),
     (each) => !bind && /^((copies|min_copies|size)=|snapshots=true$)/.test(each) ? "own" : "others",
   );
   const { copies, min_copies: minCopies, size, snapshots } = Object.fromEntries(own.map(parsePair));
   const sizeBytes = size === undefined ? 0n : parseVolumeSize(size);
-  const mount = checked({ ...NONE, ...bind, source, target, sizeBytes, ...parseVolumeOptions(others) });
+  const mount = checked({
+    ...NONE,
+    ...bind,
+    source: bind ? posix.resolve("/", source) : source,
+    target,
+    sizeBytes,
+    ...parseVolumeOptions(others),
+  });
   return {
     ...mount,
+    source,
     ...(snapshots !== undefined && { snapshots: true }),
     ...(copies !== undefined && { copies: parseCopies(copies) }),
     ...(minCopies !== undefined && { minCopies: parseCopies(minCopies) }),

@@ -163,6 +163,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.Mount.tmpfs_options": "Options of a tmpfs as for mount(8), such as \"exec\" and \"uid=1000\".",
   "cluster.services.api.Mount.snapshots": "A volume, and those that are used with it, become disk images even without mirrors, so that they have snapshots.",
   "cluster.services.api.Mount.home": "Of a bind mount: name of the only node that has the source. A pinned one keeps the workload there. With a read-only one that is not\npinned, the workload prefers that node, and gets the ContentFile with the same target on others.",
+  "cluster.services.api.Mount.awaits_subpath": "The workload waits for a missing subpath, instead of getting an empty folder. Set for the paths in a covered folder.",
   "cluster.services.api.RuntimeSelection": "A containerd runtime and its options.",
   "cluster.services.api.RuntimeSelection.name": "\"runc\", \"crun\", \"runsc\", \"vm\" or any containerd runtime name.",
   "cluster.services.api.RuntimeSelection.options": "Options of the runtime, for \"vm\": \"provider\" and \"kernel\". Unknown keys are refused.",

@@ -55,7 +55,8 @@ export async function runJob(
   signal.throwIfAborted();
   // A file, because a pipe would stay open in a daemon that a failed test has left.
   const output = openSync(log, "a");
-  const env = { ...Deno.env.toObject(), NO_COLOR: "1" };
+  // The tests deploy as a person does, also in a pipeline.
+  const env = { ...Deno.env.toObject(), NO_COLOR: "1", CI: "" };
   const child = spawn("bash", ["-c", TIMED, "job", ...command], {
     detached: true,
     stdio: ["ignore", output, output],

@@ -654,7 +654,7 @@ export class AppChanges {
           {
             key,
             value: revision,
-            sourceNodes: sourceNodes(wanted.services, asked),
+            sourceNodes: sourceNodes(revision.services, { ...asked, nodeName: this.#options.nodeName }),
             covered: asked.sources &&
               mirroredProject(revision.services.map(({ service }) => service!), moved),
             left,

@@ -6,12 +6,14 @@ import {
   type Application,
   type FolderVolume,
   type Service,
+  type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { MAX_FOLDERS, withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { overlaps } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { guardsWith, withImpliedOrigins } from "./origins/present_data.ts";
@@ -106,13 +108,21 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
-/** Returns the names of the nodes on which the folders of services are about to be covered, by service name. */
+/**
+ * Returns the nodes on which services with new volumes should start, by service name: where their folders are about to be covered, or else
+ * `nodeName` if root deploys there, so that `run -v` finds their volumes beside its folders. A stateful set is spread instead.
+ */
 export function sourceNodes(
-  services: readonly Service[],
-  { folders }: Pick<Application, "folders">,
+  releases: readonly ServiceRelease[],
+  { folders, home, nodeName }: Pick<Application, "folders" | "home"> & { nodeName: string },
 ): Map<string, string> {
-  return new Map(services.flatMap(({ name, template }) => {
-    const node = folders?.volumes.find(({ volume }) => requestedVolumes(template!).includes(volume))?.node;
+  const spread = statefulSets(releases, () => false).flat(2).map(({ release }) => release);
+  return new Map(releases.flatMap((release) => {
+    const { name, template, isGlobal } = release.service!;
+    const volumes = requestedVolumes(template!);
+    const startsHere = home !== undefined && volumes.length > 0 && !isGlobal && !spread.includes(release);
+    const node = folders?.volumes.find(({ volume }) => volumes.includes(volume))?.node ??
+      (startsHere && nodeName);
     return node ? [[name, node]] : [];
   }));
 }

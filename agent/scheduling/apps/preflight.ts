@@ -55,7 +55,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** See `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** By service name, the name of the node whose folders are about to be copied into its volumes. */
+  /** By service name, the name of the node on which its new volumes should be. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if a mirrored, covered project is deployed or rolled back. */
   covered?: CoveredProject;

@@ -90,7 +90,7 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     ...all(
       "free",
-      "type target readOnly sizeBytes snapshots pinned subpath noCopy createSource propagation tmpfsOptions home",
+      "type target readOnly sizeBytes snapshots pinned subpath awaitsSubpath noCopy createSource propagation tmpfsOptions home",
     ),
   }),
   rules(api.PublishedPortSchema, {

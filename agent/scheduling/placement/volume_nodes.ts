@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
-import { namedNode, nodeSetting } from "../../spec/folders.ts";
+import { namedNode, nodeSetting, pinnedHome } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
@@ -37,7 +37,7 @@ export class VolumeNodes {
       const holders = this.#holders(volume);
       if (holders.length === 0) continue;
       left = having(left, holders);
-      if (left.length === 0) throw refusal(`Cannot use volume "${volume}" on another node`, holders);
+      if (left.length === 0) throw apartRefusal(request, { volume, holders });
       if (left.length > 1) {
         throw refusal(`Cannot choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
       }
@@ -156,6 +156,20 @@ function nameOf(
 ): string {
   const known = view.nodeName(nodeId);
   return known === nodeId ? nodeName : known;
+}
+
+/** Returns the error for a volume that is on no node on which its workload can run. */
+function apartRefusal(
+  request: VmSpawnRequest,
+  { volume, holders }: { volume: string; holders: Parameters<typeof dataIsOn>[0] },
+): RuntimeError {
+  const home = pinnedHome(request);
+  if (home === undefined) return refusal(`Cannot use volume "${volume}" on another node`, holders);
+  return new RuntimeError(
+    "precondition",
+    `Cannot use volume "${volume}" with the paths of "${home}": ${dataIsOn(holders)}; ` +
+      `first bring the service that has it there with "hypercore move SERVICE --to ${home}"`,
+  );
 }
 
 function refusal(what: string, holders: Parameters<typeof dataIsOn>[0]): RuntimeError {

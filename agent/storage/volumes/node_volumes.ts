@@ -18,6 +18,7 @@ import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type FolderSharers } from "./folder_sharers.ts";
+import { requirePaths } from "./missing_paths.ts";
 import type { ReadFolders } from "./read_folders.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
@@ -188,8 +189,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         await copies.mirrors?.configure({ mounts, copies: volumeCopies, minCopies: volumeMinCopies }, signal);
       }
       // A volume that has just become mirrored needs a lease.
-      if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
-      return { mounts: await this.#resolve(mounts, application), undo };
+      if (this.areMirrored(mounts) && takenFrom === undefined) {
+        await this.requireCurrent(mounts.filter(({ type }) => type !== "bind"), signal);
+      }
+      const resolved = await this.#resolve(mounts, application);
+      if (takenFrom === undefined) await requirePaths(resolved, store);
+      return { mounts: resolved, undo };
     } catch (error) {
       await undo();
       throw error;
@@ -206,6 +211,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.#requireLive(mounts);
     await requireAll(volumeNames(mounts));
     await requireAll(await this.#restOfGroup(mounts));
+    await requirePaths(mounts, this.#options.store);
   }
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */

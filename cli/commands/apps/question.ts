@@ -39,5 +39,6 @@ export async function ask(
 /** Returns the lines of a plan. */
 export function textOf(paragraphs: readonly Paragraph[]): string {
   const general = new Set(paragraphs.flatMap(({ general = [] }) => general));
-  return paragraphs.map(({ text }) => text).join("") + formatLines([...general]);
+  const markedFirst = [...general].sort((a, b) => Number(b.startsWith("!")) - Number(a.startsWith("!")));
+  return paragraphs.map(({ text }) => text).join("") + formatLines(markedFirst);
 }

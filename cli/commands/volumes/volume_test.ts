@@ -18,7 +18,7 @@ Deno.test("mounts are written as in Docker", () => {
   assert.equal(parseMount("type=tmpfs,target=/cache,size=1m").sizeBytes, 1_048_576n);
   for (
     const [text, reason] of [
-      ["./srv:/www", /neither a volume nor an absolute path/],
+      ["~/srv:/www", /neither a volume nor an absolute path/],
       ["pg", /not NAME:\/path/],
       ["pg:/a:rx", /"rx" is not a volume option/],
       ["p g:/a", /"p g" is not a valid volume name/],

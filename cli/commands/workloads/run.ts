@@ -1,3 +1,4 @@
+import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService, JobSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -28,8 +29,9 @@ export async function run(
     ? { stdin: options.stdin ?? service !== undefined, tty: options.tty === true }
     : streamsOf({ ...options, isService: service !== undefined }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
+  const volume = await resolvedVolumes(options, io);
   const request = {
-    ...spawnRequest(args, { ...options, imageRef: imageArgument(image), restart: "no" }, {}),
+    ...spawnRequest(args, { ...options, volume, imageRef: imageArgument(image), restart: "no" }, {}),
     env: await readEnvironment(options, io),
     ...securityRequest(options.securityOpt, io),
     ...await readPolicy(options.policy, io),
@@ -86,6 +88,17 @@ export async function run(
     });
   }
   return end.code;
+}
+
+/** Returns the values of `--volume`. For root on a node, relative paths begin in the working directory. */
+async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Promise<RunOptions["volume"]> {
+  const isRelative = ({ source }: { source: string }) => source.startsWith(".");
+  if (!options.volume?.some(isRelative)) return options.volume;
+  const { isRootOnNode } = await import("../apps/mounts/root.ts");
+  if (!isRootOnNode({ options, io })) return options.volume;
+  return options.volume.map((each) =>
+    isRelative(each) ? { ...each, source: resolve(io.cwd(), each.source) } : each
+  );
 }
 
 /** Returns the project's service with this name; undefined for an image. A mistyped service must not run an image of Docker Hub. */

@@ -99,6 +99,15 @@ export function spawnRequest(
   if (imageRef === undefined) {
     throw new UsageError("which image? hypercore spawn IMAGE, or a hac.toml with hardware.ref");
   }
+  const relative = options.volume?.find(({ source }) => source.startsWith("."));
+  if (relative !== undefined) {
+    throw new UsageError(
+      `--volume: only "run" by root on a node mounts a relative path such as "${
+        printable(relative.source)
+      }"; ` +
+        'give a volume or an absolute path of the node, or copy files with "hypercore cp"',
+    );
+  }
   const milliCpus = options.cpu ?? (hac.cores === undefined ? undefined : hac.cores * 1000);
   const ports = options.ports ?? new Map();
   return {

@@ -476,6 +476,7 @@ export class LiveAgent implements AsyncDisposable {
       DOCKER_HOST: `unix://${this.dir}/no-docker.sock`, // `up --in-place` would change the machine's own Docker
       XDG_STATE_HOME: `${this.dir}/user-state`,
       NO_COLOR: "1",
+      CI: "",
       ...env,
     };
   }

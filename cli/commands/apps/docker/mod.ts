@@ -17,7 +17,7 @@ import { locationOf } from "../mount_sources.ts";
 import { bindsOf } from "../mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
-import { type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
+import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type JointMove, survey } from "./survey.ts";
 
@@ -67,12 +67,13 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
 export function describeMove(plan: MovePlan): DeployTask {
   const { takeOver } = plan;
   const text = planText(plan);
+  const general = commonLines(plan);
   // Such a service would be refused before its image is there.
   const neverPulls = plan.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
   );
   return {
-    paragraph: { text, needsConsent: /^!/m.test(text) },
+    paragraph: { text, general, needsConsent: [text, ...general].some((lines) => /^!/m.test(lines)) },
     json: { fromDocker: planJson(plan) },
     request: {
       takeOver,

@@ -42,42 +42,37 @@ export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFold
 
 /** Returns the lines for the question. */
 export function planText(plan: MovePlan): string {
-  const { project, copies, images } = plan;
+  const { project, copies } = plan;
   const running = runningNames(plan);
-  const hostnames = Object.values(hostnamesOf(plan));
-  const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
+  const folders = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
   return formatLines([
-    ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
-    ...plan.proxies.map(({ name }) =>
-      `! stops Docker's project ${name}: the nodes serve the routes in Traefik's labels, without the routes and protections in its own flags and files`
-    ),
+    running.length > 0
+      ? `! stops Docker's project ${project.name}${folders} (${running.join(", ")})`
+      : `${copies.length > 0 ? "!" : "="} takes over Docker's project ${project.name}${folders}`,
     ...copies.map(({ source: { Name }, volume, sizeBytes }) =>
-      `! copies Docker's volume ${shortName(Name)}${Name === volume ? "" : ` to ${volume}`} (${
+      `  copies Docker's volume ${shortName(Name)}${Name === volume ? "" : ` to ${volume}`} (${
         formatBytes(sizeBytes)
       })`
     ),
-    ...images.map(imageLine),
     ...exposedServices(plan).map((name) =>
       `! clients reach ${name} on the node's network at once; if the move then fails, Docker serves without what they wrote, which stays in the cluster`
     ),
-    ...hostnames.length > 0 ? [`= keeps Docker's host names (${hostnames.join(", ")})`] : [],
   ]);
+}
+
+/** Returns the lines for the question that several projects may have in common. */
+export function commonLines({ images }: MovePlan): string[] {
+  return [
+    ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>
+      `! copies Docker's image ${imageRef}, under that name for all applications (${formatBytes(image.Size)})`
+    ),
+    "The services keep the images and host names that they have in Docker.",
+  ];
 }
 
 /** Returns the names of the services whose ports cannot be kept closed until the move has succeeded. */
 export function exposedServices({ application }: MovePlan): string[] {
   return application.services.flatMap(({ name, template }) => template!.networkMode === "host" ? name : []);
-}
-
-function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage): string {
-  const users = services.map(({ name }) => name).join(", ");
-  const size = formatBytes(image.Size);
-  if (version !== undefined) {
-    return `= pulls or copies the version of ${imageRef} that Docker has (${users}; ${size})`;
-  }
-  return isBuilt
-    ? `! copies the image that Docker has built (${users}; ${size})`
-    : `! copies Docker's image ${imageRef}, under that name for all applications (${users}; ${size})`;
 }
 
 /** Returns whole lines about data that does not move. Other applications bring Docker's `shared` volumes. */

@@ -1,0 +1,151 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { startNodes } from "./nodes.ts";
+
+Deno.test("root's project on a node gets its real paths", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  // The other node sees the same files, and would mount them.
+  const { nodes } = stack.use(
+    await startNodes(["n1", "n2"], (name) => name === "n2" ? { config: { allowedMounts: [dir] } } : {}),
+  );
+  const [home] = nodes;
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  const env = {
+    HOME: "/home/ann",
+    HYPERCORE_API: `127.0.0.1:${home.running.apiAddress.port}`,
+    HYPERCORE_DATA_DIR: home.dataDir,
+  };
+  const root: CliWorld = { env, files: { [`${home.dataDir}/${TOKEN_FILE}`]: "root" } };
+  /** Runs a command in the latest project, and returns its output, in which `~` is the test's folder. */
+  const cli = async (line: string, { code = 0, more = {} } = {}) => {
+    const result = await runCli(line.split(" "), { ...root, env: { ...env, ...more } });
+    assert.equal(result.code, code, result.out + result.err);
+    return (result.out + result.err).replaceAll(dir, "~");
+  };
+  /** Writes a project, which has the file app.conf, and enters it. */
+  const project = (name: string, given: Record<string, object>) => {
+    const services = Object.fromEntries(
+      Object.entries(given).map((
+        [key, keys],
+      ) => [key, { image: `${key}:1`, healthcheck: { test: ["CMD", "true"] }, ...keys }]),
+    );
+    root.cwd = `${dir}/${name}`;
+    Deno.mkdirSync(root.cwd, { recursive: true });
+    Deno.writeTextFileSync(`${root.cwd}/app.conf`, "12345");
+    Deno.writeTextFileSync(`${root.cwd}/compose.yaml`, JSON.stringify({ services, volumes: { rows: {} } }));
+  };
+  const instances = (prefix: string) =>
+    home.running.cluster.core.list().filter(({ workload }) =>
+      workload.sourceRequest!.name.startsWith(prefix)
+    );
+  /** Returns the node and the sources of the mounts of each workload whose name begins so. */
+  const placed = (prefix: string) =>
+    instances(prefix).map(({ nodeName, workload }) =>
+      [nodeName, ...workload.sourceRequest!.mounts.map(({ source }) => source.replace(dir, "~"))].join(" ")
+    ).sort();
+  const allowed = () => new Allowlist(home).list().stored.map((entry) => entry.replace(dir, "~"));
+  const db = { volumes: ["./db:/data"], restart: "no" };
+
+  await step("a dry run or a refusal creates and allows nothing", async () => {
+    project("shop", { db });
+    assert.match(await cli("up --dry-run"), /^ {2}\.\/db +db +rw +new +stays on this machine$/m);
+    project("shop", { db, huge: { mem_reservation: "900g", mem_limit: "900g" } });
+    await cli("up", { code: 1 });
+    project("shop", { db: { ...db, deploy: { placement: { constraints: ["node.hostname == n2"] } } } });
+    assert.match(await cli("up", { code: 1 }), /~\/shop\/db, which only n1 has, and runs on other nodes/);
+    assert.deepEqual([existsSync(`${dir}/shop/db`), allowed()], [false, []]);
+  });
+
+  await step("a first deploy without root or in a pipeline needs a choice, which is remembered", async () => {
+    project("blog", { db });
+    const pipeline = { more: { CI: "true" } };
+    assert.match(await cli("up --token other", { code: 2 }), /only root can mount; use sudo.*--no-in-place/);
+    assert.match(await cli("up", { ...pipeline, code: 2 }), /CI is set.*--in-place.*--no-in-place/);
+    await cli("up --no-in-place", pipeline);
+    await cli("up", pipeline);
+    assert.match(placed("blog").join(), /^n\d blog\.db$/);
+    assert(!existsSync(`${dir}/blog/db`));
+    project("wiki", { db });
+    await cli("up --in-place", pipeline);
+    await cli("down");
+    await cli("up", pipeline);
+    assert.deepEqual(placed("wiki"), ["n1 ~/wiki/db"]);
+  });
+
+  await step("services run at home without a question, unless they ask for several nodes", async () => {
+    const conf = "./app.conf:/app.conf:ro";
+    project("shop", {
+      db,
+      store: { volumes: ["rows:/rows"] },
+      web: { volumes: [conf] },
+      pool: { volumes: [conf], deploy: { replicas: 2 } },
+      probe: { volumes: ["./state:/state"], deploy: { mode: "global" } },
+    });
+    const plan = await cli("up");
+    assert.match(
+      plan,
+      /^ {2}\.\/app\.conf +web,pool +ro +5 ?B +stays on this machine; other nodes get a copy$/m,
+    );
+    assert.doesNotMatch(plan, /^!/m);
+    assert.deepEqual(["db", "store", "web", "pool"].flatMap((name) => placed(`shop-${name}`)), [
+      "n1 ~/shop/db",
+      "n1 shop_rows",
+      "n1 ~/shop/app.conf",
+      "n1",
+      "n2",
+    ]);
+    assert.equal(new Set(placed("shop-probe").map((each) => each.split(" ")[1])).size, 2);
+    assert(!existsSync(`${dir}/shop/state`));
+    const ids = () => instances("shop").map(({ workload }) => workload.id).sort();
+    const before = ids();
+    assert.doesNotMatch(await cli("up"), /app\.conf/);
+    assert.deepEqual(ids(), before);
+  });
+
+  await step("only a small read-only path lets its service leave", async () => {
+    await cli("move web --to n2");
+    assert.match(await cli("move db --to n2", { code: 1 }), /~\/shop\/db/);
+  });
+
+  await step("the same Compose file cannot write the same path under another name", async () => {
+    for (const command of ["up", "run -d db"]) {
+      const code = command === "up" ? 1 : 125;
+      assert.match(
+        await cli(`-p second ${command}`, { code }),
+        /"shop" comes from the same Compose file, and writes to ~\/shop\/db/,
+      );
+    }
+    assert.deepEqual(placed("second"), []);
+  });
+
+  await step("a service waits for a missing path, which only up creates", async () => {
+    const state = () => instances("shop-db")[0].workload.status;
+    await cli("stop db");
+    Deno.renameSync(`${dir}/shop/db`, `${dir}/shop/db.old`);
+    assert.match(await cli("start db", { code: 1 }), /"~\/shop\/db": it does not exist/);
+    assert(!existsSync(`${dir}/shop/db`));
+    await cli("up");
+    await until("it runs", () => state() === "running");
+  });
+
+  await step("run mounts a relative path beside the service's volume", async () => {
+    await cli("run -d -v ./backup:/backup store");
+    assert(placed("shop-store").includes("n1 shop_rows ~/shop/backup"));
+    assert.match(await cli("run --token other -v ./backup:/backup store", { code: 2 }), /only "run" by root/);
+  });
+
+  await step("a clone gets neither the application nor its files", async () => {
+    project("clones/shop", { db });
+    assert.match(await cli("up --yes", { code: 1 }), /its home is ~\/shop on n1/);
+    assert.deepEqual([placed("shop-db"), existsSync(`${root.cwd}/db`)], [["n1 ~/shop/db"], false]);
+  });
+});
