@@ -56,15 +56,17 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     },
   });
   const allowed = () => new Allowlist(node).list().stored.map((entry) => entry.replace(dir, "~"));
-  const shop = project("shop", "~/link:/data"), backup = "--backup every=1h --no-in-place";
+  const shop = project("shop", "~/link:/data"), backup = "--backup every=1h";
 
   await step("the question names the target of a link, and allows it to one application", async () => {
     link("link", "rows");
     const question = await cli(`up ${shop}`, { code: 2 });
-    assert.match(question, /^! mounts the node's folder ~\/link:rw -> ~\/rows /m);
-    assert.match(question, /^! allows the application shop .* node allow app:shop:~\/rows$/m);
+    assert.match(question, /^! ~\/link -> ~\/rows +web +rw /m);
     await cli(`up ${shop} --yes`);
-    assert.match(await cli("node allow"), /BY\napp:shop:~\/rows +application shop +node allow or deploy\n$/);
+    assert.match(
+      await cli("node allow"),
+      /BY\napp:shop:~\/rows:suid +application shop +node allow or deploy\n$/,
+    );
     assert.match(await cli(`up ${shop} --yes`, { world: remote }), /link:rw -> ~\/rows /);
   });
 
@@ -96,7 +98,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
       await cli(`up ${project("blog", "~/rows/inner:/data")} --yes`, { code: 1 }),
       /is a symbolic link/,
     );
-    assert.deepEqual(allowed(), ["app:shop:~/rows"]);
+    assert.deepEqual(allowed(), ["app:shop:~/rows:suid"]);
   });
 
   await step("another target is refused, and needs new consent even if it is allowed", async () => {
@@ -114,7 +116,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   await step("root withdraws a folder from one application, or from all", async () => {
     await cli("node allow app:blog:~/rows:ro app:wiki:~/rows ~/rows");
     assert.match(await cli("node disallow app:blog:~/rows"), /warning: blog can still mount ~\/rows/);
-    assert.deepEqual(allowed(), ["~/other", "~/rows", "app:shop:~/rows", "app:wiki:~/rows"]);
+    assert.deepEqual(allowed(), ["~/other", "~/rows", "app:shop:~/rows:suid", "app:wiki:~/rows"]);
     await cli("node disallow app:blog:~/rows", { code: 1 });
     await cli("node allow app:blog:privileged", { code: 2 });
     await cli("node disallow ~/rows ~/other");

@@ -44,10 +44,13 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     Deno.writeTextFileSync(`${root.cwd}/compose.yaml`, JSON.stringify({ services, volumes: { rows: {} } }));
   };
   const instances = (prefix: string) =>
-    home.running.cluster.core.list().filter(({ workload }) =>
-      workload.sourceRequest!.name.startsWith(prefix)
-    );
-  /** Returns the node and the sources of the mounts of each workload whose name begins so. */
+    home.running.cluster.core.list().filter(({ workload }) => {
+      const { replica, job } = workload.sourceRequest!;
+      return (replica ? `${replica.application}-${replica.service}` : `${job!.application}-job`).startsWith(
+        prefix,
+      );
+    });
+  /** Returns the node and the sources of the mounts of each workload whose `APPLICATION-SERVICE` begins so. */
   const placed = (prefix: string) =>
     instances(prefix).map(({ nodeName, workload }) =>
       [nodeName, ...workload.sourceRequest!.mounts.map(({ source }) => source.replace(dir, "~"))].join(" ")
@@ -85,7 +88,6 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     const conf = "./app.conf:/app.conf:ro";
     project("shop", {
       db,
-      store: { volumes: ["rows:/rows"] },
       web: { volumes: [conf] },
       pool: { volumes: [conf], deploy: { replicas: 2 } },
       probe: { volumes: ["./state:/state"], deploy: { mode: "global" } },
@@ -96,9 +98,8 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
       /^ {2}\.\/app\.conf +web,pool +ro +5 ?B +stays on this machine; other nodes get a copy$/m,
     );
     assert.doesNotMatch(plan, /^!/m);
-    assert.deepEqual(["db", "store", "web", "pool"].flatMap((name) => placed(`shop-${name}`)), [
+    assert.deepEqual(["db", "web", "pool"].flatMap((name) => placed(`shop-${name}`)), [
       "n1 ~/shop/db",
-      "n1 shop_rows",
       "n1 ~/shop/app.conf",
       "n1",
       "n2",
@@ -138,8 +139,10 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
   });
 
   await step("run mounts a relative path beside the service's volume", async () => {
+    project("mail", { store: { volumes: ["rows:/rows"] } });
+    await cli("up");
     await cli("run -d -v ./backup:/backup store");
-    assert(placed("shop-store").includes("n1 shop_rows ~/shop/backup"));
+    assert.deepEqual(placed("mail-job"), ["n1 mail_rows ~/mail/backup"]);
     assert.match(await cli("run --token other -v ./backup:/backup store", { code: 2 }), /only "run" by root/);
   });
 
