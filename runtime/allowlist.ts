@@ -1,5 +1,6 @@
 import { posix } from "node:path";
 import { ignoreMissing, writeAtomically } from "./lib/files.ts";
+import { isWithin } from "./volumes/names.ts";
 
 /** What a container can share with its node, besides paths and devices. */
 export const HOST_PRIVILEGES = ["host-network", "host-pid", "privileged"] as const;
@@ -25,6 +26,8 @@ const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";
+/** Matches an entry that allows nothing: a folder from which root deploys. With `written-`, services could change what root reads there. */
+const PROJECT = /^(?:written-)?project:(\/.*)$/;
 
 /**
  * What workloads may use of this node. The entries are lines of a file in the data directory, which is read at each check, so a change
@@ -103,13 +106,13 @@ export class Allowlist {
   }
 }
 
-/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER`, `docker-mounts` or a privilege. Throws an Error with the reason. */
+/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER`, `[written-]project:/PATH`, `docker-mounts` or a privilege. Throws an Error with the reason. */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
   const { application, what } = splitEntry(text);
   const path = allowedPath(what);
   if (path !== undefined) return entryFor(application, pathEntry(path));
-  if (allowedPort(text) !== undefined || text === DOCKER_MOUNTS) return text;
+  if (allowedPort(text) !== undefined || text === DOCKER_MOUNTS || PROJECT.test(text)) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
   throw new Error(
     `it is not one of /PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH, device:NAME, port:NUMBER, ${
@@ -142,6 +145,22 @@ export function pathEntry({ path, access }: AllowedPath): string {
   return access === "rw" && !/:(ro|rw|suid)$/.test(path) ? path : `${path}:${access}`;
 }
 
+/** Returns the entry that marks a folder as a project. */
+export function projectEntry(folder: string, { isWritten }: { isWritten: boolean }): string {
+  return `${isWritten ? "written-" : ""}project:${folder}`;
+}
+
+/** Returns the folder of a {@linkcode projectEntry}; undefined for other entries. */
+export function projectOf(entry: string): string | undefined {
+  return PROJECT.exec(entry)?.[1];
+}
+
+/** Reports whether an entry allows all workloads a path at, in or around a folder. */
+export function opensFolder(entry: string, folder: string): boolean {
+  const path = allowedPath(entry)?.path;
+  return path !== undefined && (isWithin(path, folder) || isWithin(folder, path));
+}
+
 /** Returns the entry that allows a device. */
 export function deviceEntry(name: string): string {
   return `${DEVICE}${name}`;
@@ -149,6 +168,8 @@ export function deviceEntry(name: string): string {
 
 /** Returns an entry without the access to its path. */
 export function subjectOf(entry: string): string {
+  const project = projectOf(entry);
+  if (project !== undefined) return projectEntry(project, { isWritten: false });
   const { application, what } = splitEntry(entry);
   return entryFor(application, allowedPath(what)?.path ?? what);
 }
@@ -167,7 +188,10 @@ export function allowCommand(...entries: string[]): string {
 }
 
 function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
-  return entries.map(splitEntry).flatMap(({ application = user, what }) => {
+  const projects = entries.flatMap((entry) => projectOf(entry) ?? []);
+  // Commands refuse such an entry, but it can be a later flag of the agent.
+  const valid = entries.filter((entry) => !projects.some((folder) => opensFolder(entry, folder)));
+  return valid.map(splitEntry).flatMap(({ application = user, what }) => {
     const path = allowedPath(what);
     return path === undefined ? [] : { ...path, isForeign: application !== user };
   });

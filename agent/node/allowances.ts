@@ -4,8 +4,10 @@ import {
   allowedPath,
   Allowlist,
   entryFor,
+  opensFolder,
   parseAllowance,
   pathEntry,
+  projectOf,
   splitEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
@@ -13,16 +15,25 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedFolder, follow } from "../../runtime/volumes/node_paths.ts";
 
-export { parseAllowance, splitEntry };
+export { parseAllowance, projectOf, splitEntry };
 
 /** The allowlist after a change, and what the operator should know about that. */
 export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
 
-/** Adds entries. Throws `precondition` for a path behind a symbolic link in an allowed folder. */
+/** Adds entries. Throws `precondition` for a path behind a symbolic link in an allowed folder, and for one that would open a project to all. */
 export async function allow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
   const allowlist = new Allowlist({ dataDir });
   const keysDir = await Deno.realPath(dataDir);
   const added = await Promise.all(entries.map((entry) => resolved(entry, allowlist)));
+  for (const folder of allowlist.list().stored.flatMap((entry) => projectOf(entry) ?? [])) {
+    const open = added.find((entry) => opensFolder(entry, folder));
+    if (open === undefined) continue;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot allow "${open}": all workloads would reach the project ${folder}; allow app:NAME:${open}, or, if that is no project any more, ` +
+        `first run "hypercore node disallow project:${folder}"`,
+    );
+  }
   if (added.length > 0) await allowlist.add(added);
   const notes = added.flatMap((entry) => allowedPath(splitEntry(entry).what) ?? []).filter(({ path }) =>
     isWithin(keysDir, path)

@@ -4,8 +4,10 @@ import {
   type AllowedPath,
   Allowlist,
   entryFor,
+  opensFolder,
   parseAllowance,
   pathEntry,
+  projectEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -86,13 +88,40 @@ export class RootAccess {
   async allow(shown: readonly string[]): Promise<() => Promise<void>> {
     const entries = shown.map((each) => parseAllowance(entryFor(this.application, each)));
     const subjects = entries.map(subjectOf);
-    const allowlist = new Allowlist({ dataDir: this.dataDir });
+    const allowlist = this.#allowlist;
     const replaced = allowlist.list().stored.filter((entry) => subjects.includes(subjectOf(entry)));
     await allowlist.add(entries);
     return async () => {
       await allowlist.remove(entries);
       await allowlist.add(replaced);
     };
+  }
+
+  /** Returns a path at, in or around a folder that all workloads may mount, and whether a flag of the agent allows it. */
+  openPathAt(folder: string): { path: string; isFlag: boolean } | undefined {
+    const { stored, flags } = this.#allowlist.list();
+    const entry = [...stored, ...flags].find((each) => opensFolder(each, folder));
+    return entry === undefined ? undefined : { path: subjectOf(entry), isFlag: flags.includes(entry) };
+  }
+
+  /** Returns the paths to which other applications may write. */
+  pathsWrittenByOthers(): string[] {
+    return this.#paths().filter(({ isForeign, access }) => isForeign && access !== "ro").map(({ path }) =>
+      path
+    );
+  }
+
+  /** Keeps a project's folder from being allowed to all workloads. `isWritten` stays once it is set. */
+  async addProject(folder: string, { isWritten }: { isWritten: boolean }): Promise<void> {
+    const entry = parseAllowance(
+      projectEntry(folder, { isWritten: isWritten || this.isWrittenProject(folder) }),
+    );
+    if (!this.#allowlist.list().stored.includes(entry)) await this.#allowlist.add([entry]);
+  }
+
+  /** Reports whether services could ever change what root deploys from a folder. */
+  isWrittenProject(folder: string): boolean {
+    return this.#allowlist.list().stored.includes(projectEntry(folder, { isWritten: true }));
   }
 
   /** Returns the application's folders in place on this node, also those that wait for a deployment. */
@@ -178,11 +207,15 @@ export class RootAccess {
     );
   }
 
+  get #allowlist(): Allowlist {
+    return new Allowlist({ dataDir: this.dataDir });
+  }
+
   get #places(): PlaceStore {
     return new PlaceStore(this.dataDir);
   }
 
   #paths(): AllowedPath[] {
-    return new Allowlist({ dataDir: this.dataDir }).recordedPaths(this.application);
+    return this.#allowlist.recordedPaths(this.application);
   }
 }

@@ -17,8 +17,8 @@ export interface HomeRequest {
   /** See `Application.home`; with the id of the called node. */
   from: Pick<ProjectHome, "nodeId" | "folder" | "fileId"> | undefined;
   services: readonly Service[];
-  /** Names of those that are deployed; empty for all. */
-  only: readonly string[];
+  /** Names of the present services that would stay as they are. */
+  kept: readonly string[];
   isJob: boolean;
   /** The flags `--mount-data`. */
   choices: readonly { service: string; target: string; keeps: boolean }[];
@@ -31,7 +31,7 @@ export interface HomeRequest {
 /** Returns why the application's home forbids a request, with the way out; undefined if it does not. */
 export function homeProblem(folders: AppFolders, request: HomeRequest): string | undefined {
   const { home } = folders;
-  const { application, from, services, only, isDeployed } = request;
+  const { application, from, services, kept, isDeployed } = request;
   if (home === undefined) return undefined;
   const reason = `its home is ${home.folder} on ${home.node}; run this there as root`;
   if (!request.isRoot) return `${reason}, or change an image with "hypercore update"`;
@@ -42,11 +42,10 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
       ? `${reason} without --no-in-place, or first release its folders with "hypercore down --to-docker"`
       : `${reason}, or move the home with "hypercore checkout ${application} FOLDER"`;
   }
-  const isPartial = only.length > 0 && projectMounts(folders).some(({ service }) => !only.includes(service));
   if (isSameNode && !isDeployed && !request.exists(home.folder)) return undefined;
-  if (request.isJob || (isPartial && isDeployed)) {
-    return `${reason}, or first deploy all its services from here`;
-  }
+  if (request.isJob) return `${reason}, or first run "hypercore up" here`;
+  const left = projectMounts(folders).find(({ service }) => kept.includes(service));
+  if (left !== undefined) return `${reason}, or also deploy or remove its service "${left.service}"`;
   // The folder was renamed, or one around it.
   if (isSameNode && home.fileId !== "" && from.fileId === home.fileId) return undefined;
   const changed = changedMounts(folders, { services, isDeployed });
@@ -119,6 +118,13 @@ export function controlsProject(
 ): boolean {
   return overlaps(path, `${folder}/.git`) ||
     readPaths.some((read) => isWithin(posix.resolve(folder, read), path));
+}
+
+/** Reports whether a service of root's latest deployment {@linkcode controlsProject}. */
+export function isWrittenByServices(folders: AppFolders): boolean {
+  return projectMounts(folders).some(({ mount }) =>
+    !mount!.readOnly && controlsProject(realPathOf(mount!, folders)!, folders.home!)
+  );
 }
 
 /** Returns the names of the mounts for which root must choose to leave the home: those with data or, without any, all that are in use. */

@@ -237,13 +237,14 @@ export class AppChanges {
       checkTakeOver(application, { ...options, takeOver: options.takeOver, action });
     }
     return await this.#change(name, { action, ...options }, (current) => {
-      const folders = new AppFolders(this.#options).ofNodes(name);
-      this.#projects.requireHome(application, { ...options, folders, action, only, isJob: false });
       const { merge } = application;
       const selection = merge === undefined || options.takeOver !== undefined
         ? replaced(services, { current, only })
         : this.#merged(services, { name, current, only, merge, action });
       const { services: all, isChosen } = selection;
+      const kept = all.map(({ name }) => name).filter((service) => !isChosen(service));
+      const folders = new AppFolders(this.#options).ofNodes(name);
+      this.#projects.requireHome(application, { ...options, folders, action, kept, isJob: false });
       if (only.length > 0 || current !== undefined) {
         checkApplication({ name, services: [...all], contents: [] }, action);
       }
@@ -733,8 +734,7 @@ export class AppChanges {
     };
     const asking = { ...result, client, action, isChosen };
     if (deployed !== undefined) return { ...result, folders: this.#projects.afterDeploy(deployed, asking) };
-    this.#projects.checkRollback(result.services, asking);
-    return result;
+    return { ...result, folders: this.#projects.afterRollback(result.services, asking) };
   }
 
   /**

@@ -41,7 +41,7 @@ export class ProjectGuard {
   /** Throws `precondition` unless a deployment or job comes from the application's home, or root may leave that. */
   requireHome(
     { name, services, home, sources, trustsTokens }: Application,
-    { folders, client, action, only, isJob }: Asking & Pick<HomeRequest, "only" | "isJob">,
+    { folders, client, action, kept, isJob }: Asking & Pick<HomeRequest, "kept" | "isJob">,
   ): void {
     const { store, nodeId } = this.#options;
     const problem = homeProblem(folders, {
@@ -49,7 +49,7 @@ export class ProjectGuard {
       isRoot: isRoot(client),
       from: home && { ...home, nodeId },
       services,
-      only,
+      kept,
       isJob,
       choices: sources?.choices ?? [],
       isDeployed: store.record(name) !== undefined,
@@ -72,14 +72,7 @@ export class ProjectGuard {
       return { ...folders, wantsCopies };
     }
     const { nodeId, nodeName } = this.#options;
-    const others = services.filter(({ name }) => !isChosen(name));
-    const rootMounts = [
-      ...folders.rootMounts.filter(({ service }) => others.some(({ name }) => name === service)),
-      ...services.filter(({ name }) => isChosen(name)).flatMap(({ name, template }) =>
-        template!.mounts.filter((mount) => isOfNode(mount, folders))
-          .map((mount) => create(ServiceMountSchema, { service: name, mount }))
-      ),
-    ];
+    const rootMounts = nodeMounts(services, { folders, isChosen });
     const next = {
       ...folders,
       rootMounts,
@@ -91,8 +84,13 @@ export class ProjectGuard {
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // A token may have deployed them before, to wait for the folder.
-    checkMounts(others, { ...this.#options, folders: { ...result, hadRealPaths: false }, action });
+    // Until now, a token could leave a service there that waits for the folder.
+    const unchecked = folders.hadRealPaths ? [] : services.filter(({ name }) => !isChosen(name));
+    checkMounts(unchecked, {
+      ...this.#options,
+      folders: { ...result, rootMounts: folders.rootMounts },
+      action,
+    });
     return result;
   }
 
@@ -108,8 +106,8 @@ export class ProjectGuard {
     return { ...folders, hadRealPaths: folders.hadRealPaths || hasRealPaths };
   }
 
-  /** Throws if earlier services would leave the data at the home behind, or would give a token more than root's deployment mounts. */
-  checkRollback(services: readonly Service[], { folders, client, action }: Asking): void {
+  /** Returns the record after a rollback. Throws if that would leave the data at the home behind, or would give a token more than root mounts. */
+  afterRollback(services: readonly Service[], { folders, client, action }: Asking): AppFolders {
     for (const { service, mount } of projectMounts(folders)) {
       const template = services.find(({ name }) => name === service)?.template;
       const earlier = template?.mounts.find(({ target }) => target === mount!.target);
@@ -123,8 +121,28 @@ export class ProjectGuard {
         `${name} would no longer have its files in ${folder} on ${node}; edit the Compose file there, and run "hypercore up"`,
       );
     }
-    if (!isRoot(client)) checkMounts(services, { ...this.#options, folders, action });
+    if (isRoot(client)) {
+      return {
+        ...folders,
+        rootMounts: nodeMounts(services, { folders, isChosen: () => false }),
+      };
+    }
+    checkMounts(services, { ...this.#options, folders, action });
+    return folders;
   }
+}
+
+/** Returns `AppFolders.root_mounts`. What `checkout` has noted for a service stays until that is deployed. */
+function nodeMounts(
+  services: readonly Service[],
+  { folders, isChosen }: { folders: AppFolders; isChosen: (service: string) => boolean },
+): AppFolders["rootMounts"] {
+  return services.flatMap(({ name: service, template }) => {
+    const before = folders.rootMounts.filter((each) => each.service === service);
+    if (!isChosen(service) && before.some(({ leftAt }) => leftAt !== "")) return before;
+    return template!.mounts.filter((mount) => isOfNode(mount, folders))
+      .map((mount) => create(ServiceMountSchema, { service, mount }));
+  });
 }
 
 /** Throws `denied` unless a client is root on this node. */

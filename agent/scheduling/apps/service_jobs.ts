@@ -134,7 +134,7 @@ export class ServiceJobs {
     const lock = await locks.take(application, options);
     try {
       const folders = new AppFolders(this.#options).of(application);
-      projects.requireHome(asked, { ...options, folders, only: [], isJob: true });
+      projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
       const services = given.map((each) => withFolderVolumes(each, folders.volumes));
       const guarded = await dataGuard.check(
         { application, services, sources, folders, action, scope },

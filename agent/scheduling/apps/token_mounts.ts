@@ -96,7 +96,7 @@ export function checkEntry(
   const folders = store.folders(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
-  // Root's job can mount anything, and so can a replica that root has rolled back.
+  // Root's job can mount anything, and a replica can be older than root's latest deployment.
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );

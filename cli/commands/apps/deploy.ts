@@ -38,10 +38,11 @@ import { httpsOffer } from "./https_offer.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
 import { checkChoices } from "./mount_sources.ts";
-import { planHome } from "./mounts/home.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/real_paths.ts";
+import { checkProjectFolder, planHome, recordProjectFolder } from "./mounts/home.ts";
+import { confirmGrants, confirmReverts } from "./mounts/home_questions.ts";
 import { knownFolders, readSettled } from "./mounts/known_folders.ts";
 import {
   awaitCovers,
@@ -163,6 +164,7 @@ async function carryOut(plans: readonly Planned[], journal: CommandJournal): Pro
     await fillVolumes(checked);
     // From here on, replicas that need them may outlast a failure.
     allowed.move();
+    for (const each of plans) await recordProjectFolder(each);
     code = await rollOutAll(plans);
   } finally {
     if (code !== exitCode.ok) await undo(plans, journal);
@@ -234,9 +236,12 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned>
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
+  checkProjectFolder(deployment);
   const consent = await Consent.of(deployment);
   consent.refuseBlindYes(deployment);
   const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
+  await confirmReverts(deployment);
+  await confirmGrants(consent, deployment);
   const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));

@@ -23,6 +23,7 @@ import { checkChoices } from "./mount_sources.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { planHome } from "./mounts/home.ts";
+import { confirmGrants } from "./mounts/home_questions.ts";
 import { knownFolders } from "./mounts/known_folders.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
@@ -155,6 +156,7 @@ async function askForJob(
   );
   const consent = await Consent.of({ ...job, project: { ...project, reaches } });
   consent.refuseBlindYes(job);
+  await confirmGrants(consent, { ...job, typedTargets: flags.mounts?.map(({ target }) => target!) });
   if (!options.yes) {
     const paths = shownPaths(mounts, { ...job, reaches: consent.reaches });
     const paragraphs = [consent.paragraphBesidePaths, pathsParagraph(paths, project)];

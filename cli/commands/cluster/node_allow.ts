@@ -1,4 +1,4 @@
-import { allow, disallow, parseAllowance, splitEntry } from "../../../agent/node/allowances.ts";
+import { allow, disallow, parseAllowance, projectOf, splitEntry } from "../../../agent/node/allowances.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -22,9 +22,7 @@ export async function changeAllowlist(
     },
   );
   const rows = [
-    ...stored.map((
-      each,
-    ) => [each, userOf(each), splitEntry(each).what.startsWith("/") ? "node allow or deploy" : "node allow"]),
+    ...stored.map((each) => [each, userOf(each), authorOf(each)]),
     ...flags.map((each) => [each, userOf(each), "agent setting"]),
   ];
   await io.out(formatTable(["ALLOWED", "FOR", "BY"], rows));
@@ -32,7 +30,13 @@ export async function changeAllowlist(
   return exitCode.ok;
 }
 
+function authorOf(entry: string): string {
+  if (projectOf(entry) !== undefined) return "deploy";
+  return splitEntry(entry).what.startsWith("/") ? "node allow or deploy" : "node allow";
+}
+
 function userOf(entry: string): string {
+  if (projectOf(entry) !== undefined) return "root only";
   const { application } = splitEntry(entry);
   return application === undefined ? "all workloads" : `application ${application}`;
 }

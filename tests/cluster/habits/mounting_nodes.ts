@@ -13,7 +13,7 @@ import { startNodes, type TestNode } from "../nodes.ts";
 /** Test nodes whose containers run no process, but have their mounts prepared by the real code. */
 export interface MountingNodes extends AsyncDisposable {
   nodes: TestNode[];
-  /** A temporary folder that the nodes allow. */
+  /** A temporary folder for projects. */
   dir: string;
   /** Listeners for new containers, by image. `source` is the path that is mounted at /data; undefined for a sent copy, or nothing. */
   onCreate: Map<string, (container: { id: string; source?: string }) => void>;
@@ -32,13 +32,12 @@ export async function startMountingNodes(names: string[]): Promise<MountingNodes
   const { nodes } = stack.use(
     await startNodes(names, () => ({
       isEnrolled: true,
-      config: { allowedMounts: [dir] },
       cluster: { key: new Uint8Array(32).fill(1), profile: "lan" },
       parts: { blocks: new MemoryBlockStore(stores) },
     })),
   );
   for (const { engine, dataDir } of nodes) {
-    const volumesDir = `${dataDir}/volumes`, allowlist = new Allowlist({ dataDir, allowedMounts: [dir] });
+    const volumesDir = `${dataDir}/volumes`, allowlist = new Allowlist({ dataDir });
     const folders = new FolderMounts({ volumesDir, allowlist, calls: fake<MountCalls>({}) });
     const preparer = new ContainerMounts(new VolumeStore(volumesDir), {
       folders,

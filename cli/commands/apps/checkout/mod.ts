@@ -1,6 +1,8 @@
 /** `hypercore checkout`: brings a project into a folder. new_home.ts makes that its home, and stored_files.ts writes what no volume has. */
 
 import { resolve } from "node:path";
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { isWrittenByServices } from "../../../../agent/spec/project_home.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
@@ -11,6 +13,7 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { requireClosedFolder } from "../mounts/home.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
 import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
@@ -31,11 +34,15 @@ export async function checkout(
   const checkout = { application, folder, action, interrupt, options, api, io };
   const known = await apps.getFolders({ application }, interrupt.callOptions).catch(fail);
   const home = given !== undefined && isRootOnNode(checkout) ? await planNewHome(known, checkout) : undefined;
+  const root = new RootAccess(options.dataDir, application);
+  const isNewHome = home !== undefined && known.folders?.home !== undefined;
+  if (isNewHome) requireClosedFolder(home.folder, { root, action });
   // Its folders outlive an application, but its stored files do not.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;
   const lines = await bringFiles(stored, { home, checkout });
+  if (isNewHome) await root.addProject(home.folder, { isWritten: isWrittenByServices(known.folders!) });
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;
   const flags = [

@@ -10,13 +10,17 @@ import { isOnNode, isRootOnNode } from "./root.ts";
  * lacks root, or if the wrong kind is likely and would put data where nobody expects it: `sudo` may be forgotten, and a pipeline deletes
  * its checkout.
  */
-export function chooseKind(command: Omit<Mounting, "isAtHome">): { isAtHome: boolean; options: DeployOptions } {
+export function chooseKind(
+  command: Omit<Mounting, "isAtHome">,
+): { isAtHome: boolean; options: DeployOptions } {
   const { project, known: { folders, isDeployed }, options, action, io } = command;
   const refuse = (reason: string) => new UsageError(printable(`${action}: ${reason}`, Infinity));
   const isRoot = isRootOnNode(command);
   const inPlace = options.inPlace ?? (folders?.wantsCopies ? false : undefined);
   if (inPlace && !isRoot) {
-    throw refuse("--in-place mounts the paths of a node; run it as root on that node, without --api, --context and --token");
+    throw refuse(
+      "--in-place mounts the paths of a node; run it as root on that node, without --api, --context and --token",
+    );
   }
   const written = project.localMounts.find(({ isReadOnly }) => !isReadOnly);
   const isFirst = !isDeployed && folders?.home === undefined && !folders?.origins.length;
@@ -27,7 +31,9 @@ export function chooseKind(command: Omit<Mounting, "isAtHome">): { isAtHome: boo
       throw refuse(`${subject}, which only root can mount; use sudo and no token, or ${copy}`);
     }
     if (isRoot && io.env("CI") && !options.fromDocker) {
-      throw refuse(`${subject}, which a pipeline may delete (CI is set); "up --in-place" keeps the data there, and ${copy}`);
+      throw refuse(
+        `${subject}, which a pipeline may delete (CI is set); "up --in-place" keeps the data there, and ${copy}`,
+      );
     }
   }
   return { isAtHome: isRoot && inPlace !== false, options: { ...options, inPlace } };

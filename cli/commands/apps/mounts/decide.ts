@@ -74,7 +74,8 @@ export interface PathRow {
  */
 export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): PathRow[] {
   const realPathOf = ({ path }: PathMount) => facts.paths.get(path)?.realPath ?? path;
-  const related = (mount: PathMount) => mounts.filter((each) => overlaps(realPathOf(each), realPathOf(mount)));
+  const related = (mount: PathMount) =>
+    mounts.filter((each) => overlaps(realPathOf(each), realPathOf(mount)));
   const isReadOnly = (mount: PathMount) => related(mount).every((each) => each.isReadOnly);
   const isSmall = (mount: PathMount) => isReadOnly(mount) && facts.paths.get(mount.path)?.isSmall === true;
   const local = mounts.filter(({ path }) => facts.paths.has(path));
@@ -88,7 +89,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     if (!isOfProject) return undefined;
     if (isReadOnly(mount)) return "sent";
     // Each replica of a global service gets a volume, unless that would leave a stale original.
-    const isAbsent = (each: PathMount) => each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
+    const isAbsent = (each: PathMount) =>
+      each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
     return related(mount).every(isAbsent) ? "filled" : undefined;
   };
   const copies = new Map(local.map((mount) => [mount, copyOf(mount)]));
@@ -104,7 +106,13 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
   return Array.from(groups.values(), (group): PathRow => {
     const [first] = group;
     const { path } = first;
-    const row = { path, facts: facts.paths.get(path), isReadOnly: isReadOnly(first), hasCopy: false, mounts: group };
+    const row = {
+      path,
+      facts: facts.paths.get(path),
+      isReadOnly: isReadOnly(first),
+      hasCopy: false,
+      mounts: group,
+    };
     const copy = copies.get(first);
     if (copy !== undefined) return { ...row, kind: copy };
     const folder = covered.find((each) => isWithin(realPathOf(first), each));

@@ -81,7 +81,8 @@ function inspect(mounts: readonly PathMount[], mounting: Mounting): PathFacts {
   const { realPath, links } = followLinks(mounts[0].path);
   const type = typeOf(realPath, mounting);
   const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
-    mounting.isAtHome && !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) && (type === "file" || hasEntries(realPath));
+    mounting.isAtHome && !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) &&
+    (type === "file" || hasEntries(realPath));
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
 

@@ -3,21 +3,24 @@
 import { existsSync } from "node:fs";
 import { relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { homeProblem } from "../../../../agent/spec/project_home.ts";
+import type { RootAccess } from "../../../../agent/node/root_access.ts";
+import { controlsProject, homeProblem, realPathOf } from "../../../../agent/spec/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { isWithin } from "../../../../runtime/volumes/names.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
-import { isRootOnNode } from "./root.ts";
+import { isRootOnNode, rootAccess } from "./root.ts";
+
+/** A deployment or job. */
+export type AtHome = Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">;
 
 /** Returns `Application.home` for a deployment or job. Throws {@linkcode CommandError} if the application has its home elsewhere. */
 export function planHome(
-  { project, known, services, options, action, io, isJob = false }:
-    & Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">
-    & { isJob?: boolean },
+  { project, known, services, options, action, io, isJob = false }: AtHome & { isJob?: boolean },
 ): ProjectHome | undefined {
   const isRoot = isRootOnNode({ options, io });
   const home = isRoot && options.inPlace !== false ? describe(project) : undefined;
@@ -26,7 +29,7 @@ export function planHome(
     isRoot,
     from: home && { ...home, nodeId: known.nodeId },
     services: project.application.services,
-    only: services,
+    kept: known.isDeployed ? keptServices(project.application, { services, known }) : [],
     isJob,
     choices: options.mountData ?? [],
     isDeployed: known.isDeployed,
@@ -35,6 +38,66 @@ export function planHome(
   const reason = problem ?? (home && leftFilesProblem({ project, known, options }));
   if (reason !== undefined) throw new CommandError(printable(`${action}: ${reason}`, Infinity));
   return home;
+}
+
+/** Returns the real paths, plain or covered, that the deployed services mount once they are planned. */
+export function mountedPaths({ project: { application }, known, services }: AtHome) {
+  const volumes = [application.folders, known.folders].flatMap((folders) => folders?.volumes ?? []);
+  return application.services.filter(({ name }) => services.length === 0 || services.includes(name))
+    .flatMap(({ name: service, template }) =>
+      template!.mounts.flatMap((mount) => {
+        const path = realPathOf(mount, { volumes });
+        return path === undefined ? [] : { service, target: mount.target, path, isReadOnly: mount.readOnly };
+      })
+    );
+}
+
+/** Throws {@linkcode CommandError} if a folder that is to be a home overlaps one that this node allows all workloads. */
+export function requireClosedFolder(
+  folder: string,
+  { root, action }: { root: RootAccess; action: string },
+): void {
+  const open = root.openPathAt(folder);
+  if (open === undefined) return;
+  const remedy = open.isFlag
+    ? "remove that from the agent's --allow-mount"
+    : `run: sudo hypercore node disallow ${open.path}`;
+  throw new CommandError(printable(
+    `${action}: every workload may mount ${open.path}, and thus files of the project; use another folder, or ${remedy}`,
+    Infinity,
+  ));
+}
+
+/** Throws like {@linkcode requireClosedFolder} if the planned services have real paths of the project. */
+export function checkProjectFolder(deployment: AtHome): void {
+  if (!hasHome(deployment)) return;
+  requireClosedFolder(deployment.project.folder, { ...deployment, root: rootAccess(deployment)! });
+}
+
+/** Notes on this node that a folder is a project, and whether its services can change what root deploys from it. */
+export async function recordProjectFolder(deployment: AtHome): Promise<void> {
+  const { home } = deployment.project.application;
+  if (!home?.folder) return;
+  const isWritten = mountedPaths(deployment).some(({ path, isReadOnly }) =>
+    !isReadOnly && controlsProject(path, home)
+  );
+  if (isWritten || hasHome(deployment)) await rootAccess(deployment)!.addProject(home.folder, { isWritten });
+}
+
+/** Returns the present services with real paths that a deployment leaves as they are. Only the agent knows that of orphans. */
+function keptServices(
+  { merge }: ComposeApplication["application"],
+  { services, known }: Pick<AtHome, "services" | "known">,
+): string[] {
+  return known.folders!.rootMounts.map(({ service }) => service).filter((name) =>
+    merge?.keepsExisting || merge?.inactiveServices.includes(name) ||
+    (services.length > 0 && !services.includes(name))
+  );
+}
+
+function hasHome(deployment: AtHome): boolean {
+  const folder = deployment.project.application.home?.folder;
+  return Boolean(folder) && mountedPaths(deployment).some(({ path }) => isWithin(path, folder!));
 }
 
 function describe({ folder, ownsFolder, readPaths, localMounts }: ComposeApplication): ProjectHome {

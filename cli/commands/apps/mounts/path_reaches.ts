@@ -38,7 +38,9 @@ function reachOf(
   const { project } = mounting;
   const { realPath, links } = facts!;
   const linkOutOf = (folders: readonly string[]) =>
-    links.find((link) => folders.some((folder) => isWithin(posix.dirname(link), folder) && !isWithin(realPath, folder)));
+    links.find((link) =>
+      folders.some((folder) => isWithin(posix.dirname(link), folder) && !isWithin(realPath, folder))
+    );
   const written = rows.filter(({ mounts }) => mounts.some(({ isReadOnly }) => !isReadOnly));
   const untrustedLink = linkOutOf(writtenSoFar(mounting));
   const isInside = project.ownsFolder && isWithin(realPath, project.folder);
@@ -58,6 +60,7 @@ function writtenSoFar(mounting: Mounting): string[] {
   return [
     ...rootAccess(mounting)!.writablePaths().map(({ path }) => path),
     ...inPlace.filter((each) => each.application !== application.name).map(({ path }) => path),
-    ...folders?.rootMounts.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, folders) ?? []) ?? [],
+    ...folders?.rootMounts.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, folders) ?? []) ??
+      [],
   ];
 }

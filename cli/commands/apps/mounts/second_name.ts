@@ -17,7 +17,9 @@ import { rowsAtHome } from "./real_paths.ts";
  */
 export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { project: { application, inPlace }, known, api, action } = mounting;
-  const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) => isReadOnly ? [] : facts!.realPath);
+  const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) =>
+    isReadOnly ? [] : facts!.realPath
+  );
   if (known.isDeployed || written.length === 0) return;
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const writers = new Map<string, string>();
@@ -26,7 +28,10 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
       const name = sourceRequest?.replica?.application;
       if (name === undefined) continue;
       const covered = inPlace.filter((each) => each.application === name).map(({ path }) => path);
-      const path = commonFolder(written, [...covered, ...node?.id === known.nodeId ? writtenFolders(sourceRequest!) : []]);
+      const path = commonFolder(written, [
+        ...covered,
+        ...node?.id === known.nodeId ? writtenFolders(sourceRequest!) : [],
+      ]);
       if (path !== undefined) writers.set(name, path);
     }
   }
@@ -35,7 +40,9 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     const other = await api.client(AppService).getProject({ application: name }).catch((error) =>
       ConnectError.from(error).code === Code.NotFound ? undefined : api.failure(action)(error)
     );
-    if (other === undefined || composeFiles(other.project!).isDisjointFrom(composeFiles(application.project!))) continue;
+    if (
+      other === undefined || composeFiles(other.project!).isDisjointFrom(composeFiles(application.project!))
+    ) continue;
     throw new CommandError(printable(
       `${action}: the application "${name}" comes from the same Compose file, and writes to ${path}; ` +
         `add -p ${name} to update it, or use a copy of the project`,

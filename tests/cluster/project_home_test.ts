@@ -1,0 +1,182 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { startNodes } from "./nodes.ts";
+
+const ROOT = "the-token-in-the-data-dir";
+
+Deno.test("the Compose file at home is the truth", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const { nodes: [node] } = stack.use(await startNodes(["n1"], () => ({ parts: { token: ROOT } })));
+  node.engine.onExec = withoutShell();
+  const api = `127.0.0.1:${node.running.apiAddress.port}`;
+  const files = { [`${node.dataDir}/${TOKEN_FILE}`]: ROOT };
+  /** Runs a command, by default as root, and returns its output. In both, `~` is the test's folder. */
+  const cli = async (line: string, { folder = "shop", token = "", answer = "", fails = false } = {}) => {
+    const { code, out, err } = await runCli(line.replaceAll("~", dir).split(" "), {
+      env: {
+        HOME: "/home/ann",
+        HYPERCORE_API: api,
+        HYPERCORE_DATA_DIR: node.dataDir,
+        ...token && { HYPERCORE_TOKEN: token },
+      },
+      files,
+      cwd: `${dir}/${folder}`,
+      ...answer && { terminal: true, stdin: new Blob([`${answer}\n`]).stream() },
+    });
+    assert.equal(code !== 0, fails, out + err);
+    return (out + err).replaceAll(dir, "~");
+  };
+  const refused = async (line: string, reason: RegExp, options: Parameters<typeof cli>[1] = {}) =>
+    assert.match(await cli(line, { ...options, fails: true }), reason);
+  /** Calls the agent past the checks of the command. Returns the body of the answer. */
+  const call = async (method: string, { token, ...request }: { token: string } & Record<string, unknown>) => {
+    const headers = { "content-type": "application/json", authorization: `Bearer ${token}` };
+    const body = JSON.stringify(request).replaceAll("~", dir);
+    return await (await fetch(`http://${api}/hypercore.v1.${method}`, { method: "POST", headers, body }))
+      .text();
+  };
+  const write = (folder: string, service: object, top: object = {}) => {
+    const web = {
+      image: "web:1",
+      healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
+      ...service,
+    };
+    Deno.mkdirSync(`${dir}/${folder}`, { recursive: true });
+    Deno.writeTextFileSync(`${dir}/${folder}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
+  };
+  const application = (name: string, ...mounts: object[]) => ({
+    name,
+    services: [{ name: "web", template: { imageRef: "web:1", mounts } }],
+  });
+  const tokenOf = async (role: string): Promise<string> =>
+    JSON.parse(await call("TokenService/Create", { token: ROOT, name: role, role })).token;
+  const admin = { token: await tokenOf("admin") };
+  const operator = { token: await tokenOf("operate") };
+  const data = { volumes: ["./data:/data"] };
+
+  await step("a project never overlaps a folder that is open to all", async () => {
+    write("shop", { volumes: ["./data:/data", "./private:/private"] });
+    await cli("node allow ~:ro");
+    await refused("up -d", /every workload may mount ~, .* node disallow ~$/m);
+    assert.ok(!existsSync(`${dir}/shop/data`));
+    await cli("node disallow ~");
+    await cli("up -d");
+    for (const path of ["~", "~/shop/.git:ro"]) {
+      await refused(`node allow ${path}`, /reach the project ~\/shop/);
+    }
+    write("shop", data);
+    await cli("up -d");
+  });
+
+  await step("only root at home deploys a project with real paths", async () => {
+    write("clone/shop", data);
+    for (const line of ["up -d --yes", "run --yes web"]) {
+      await refused(line, /its home is ~\/shop on n1/, { folder: "clone/shop" });
+      await refused(line, /its home is ~\/shop on n1/, admin);
+    }
+    assert.ok(!existsSync(`${dir}/clone/shop/data`));
+    for (const method of ["AppService/Deploy", "AppService/Run"]) {
+      for (const [token, folder] of [[admin.token, "~/shop"], [ROOT, "~/clone/shop"]]) {
+        const forged = { ...application("shop"), home: { folder } };
+        assert.match(await call(method, { token, application: forged }), /its home is/);
+      }
+    }
+    assert.match(
+      await call("AppService/GetProject", { ...admin, application: "shop", homeFolder: "~" }),
+      /only root/,
+    );
+  });
+
+  await step("no token mounts more of a project than root's deployment does", async () => {
+    await refused("rollback shop", /web:\/private mounts more/, admin);
+    await cli("node allow app:other:~");
+    for (
+      const source of ["~", "~/x/../shop/.env", "/proc/self/root~/shop", "shop.srv--node-20270101-000000"]
+    ) {
+      const type = source.includes("~") ? "bind" : "volume";
+      const other = application("other", { type, source, target: "/a", readOnly: true });
+      assert.match(await call("AppService/Deploy", { ...admin, application: other }), /mounts more/);
+      await refused(`spawn web:1 --volume ${source}:/a:ro`, /closed to tokens/, admin);
+    }
+    await cli("node disallow app:other:~");
+  });
+
+  await step("writing to a plain path is a host privilege, until root lifts that", async () => {
+    for (
+      const line of ["exec -T shop/web true", "cp shop/web:/data ~/copy", "update shop/web --image web:2"]
+    ) {
+      await refused(line, /counts as a host privilege.* --trust-tokens/, operator);
+    }
+    await cli("up -d --trust-tokens");
+    await cli("update shop/web --image web:2", operator);
+  });
+
+  await step("up asks before it reverts the image of update, also after down", async () => {
+    await refused("up -d --yes", /web goes back to web:1 from web:2[^]*write web:2 into/);
+    await cli("down");
+    await refused("up -d --yes", /nothing was changed/, { answer: "n" });
+    await refused("up -d --yes", /its home is/, admin);
+    await cli("up -d", { answer: "y" });
+  });
+
+  await step("the home follows a renamed folder, and goes to another by root's choice", async () => {
+    Deno.renameSync(`${dir}/shop`, `${dir}/renamed`);
+    await cli("-p shop up -d", { folder: "renamed" });
+    const clone = { folder: "clone/shop" };
+    await refused("up -d", /is ~\/renamed on n1; .* --mount-data web:\/data=switch$/m, clone);
+    await cli("up -d --mount-data web:/data=switch", clone);
+    await refused("rollback shop", /would no longer have its files in ~\/clone\/shop/, clone);
+  });
+
+  await step("--yes grants nothing new to files that a service can write", async () => {
+    const blog = { folder: "blog" };
+    write("blog", { volumes: [".:/app"] });
+    await cli("up -d --yes", blog);
+    await cli("up -d --yes", blog);
+    const outside = { volumes: ["../renamed:/more"] };
+    for (const top of [{ name: "another" }, {}]) {
+      write("blog", outside, top);
+      for (const line of ["up -d --yes", "run --yes web"]) {
+        await refused(line, /--yes grants nothing new/, blog);
+      }
+    }
+    await cli("up -d --yes", { ...blog, answer: "y" });
+  });
+
+  await step("only an administrator handles the volume of a covered folder", async () => {
+    const name = "wiki.srv.wiki--node";
+    const here = { folder: "blog" };
+    await cli(`spawn web:1 --name job --volume ${name}:/all`, here);
+    await refused("exec -T job true", /closed to tokens/, { ...here, ...operator });
+    await refused("update job --image web:2", /closed to tokens/, { ...here, ...operator });
+    for (const line of [`export ${name}`, `restore ${name}`]) {
+      await refused(`volume ${line}`, /role admin/, { ...here, ...operator });
+    }
+    assert.match(await call("VolumeService/SetAside", { ...operator, name }), /role admin/);
+    assert.match(
+      await call("BackupService/Restore", { ...admin, volume: "any", newName: name }),
+      /covered folders/,
+    );
+    await refused(`volume import ${name}2`, /covered folders/, { ...here, ...admin });
+  });
+
+  await step("only an administrator replaces the stored files of a revision", async () => {
+    const docs = { folder: "docs" };
+    write("docs", {});
+    await cli("up -d", docs);
+    const stored = () => call("AppService/GetProject", { ...admin, application: "docs" });
+    const before = await stored();
+    write("docs", {}, { "x-by": "token" });
+    await cli("up -d", { ...docs, ...operator });
+    assert.equal(await stored(), before);
+    await cli("up -d", { ...docs, ...admin });
+    assert.notEqual(await stored(), before);
+  });
+});
