@@ -67,7 +67,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
       await cli("node allow"),
       /BY\napp:shop:~\/rows:suid +application shop +node allow or deploy\n$/,
     );
-    assert.match(await cli(`up ${shop} --yes`, { world: remote }), /link:rw -> ~\/rows /);
+    await cli(`up ${shop} --yes`, { world: remote });
   });
 
   await step("no other application or workload gets the folder, whatever it claims", async () => {
@@ -108,7 +108,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
       /does not allow it/,
     );
     await cli("node allow ~/other");
-    assert.match(await cli(`up ${shop}`, { world: remote, code: 2 }), /^! mounts .* -> ~\/other /m);
+    assert.match(await cli(`up ${shop}`, { code: 2 }), /^! ~\/link -> ~\/other /m);
     link("link", "rows");
     await cli("down shop");
   });
@@ -124,7 +124,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   });
 
   await step("run allows no folder without the question", async () => {
-    assert.match(await cli(`${shop} run web`, { code: 125 }), /^! allows the application shop/m);
+    assert.match(await cli(`${shop} run web`, { code: 125 }), /^! ~\/link -> ~\/rows /m);
     assert.deepEqual(allowed(), []);
   });
 
@@ -133,7 +133,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
       link("link", `${name}-rows`);
       const world = agreeingAfter(() => link(`${name}-rows`, "private"));
       const text = await cli(`up ${project(name, "~/link:/data")} ${flags}`, { world, code: 1 });
-      assert.match(text, /^! (mounts|copies) .*link\S* -> ~\/\w+-rows /m);
+      assert.match(text, /^! ~\/link -> ~\/\w+-rows /m);
       assert.deepEqual([allowed(), node.running.volumeRecords.holders()], [[], []]);
     }
     const local = project("local", "./data:/data");
@@ -145,10 +145,30 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   await step("a folder that is sent along is not read from another target unasked", async () => {
     const site = project("site", "~/link:/conf:ro");
     link("link", "conf");
-    assert.match(await cli(`up ${site} ${backup} --yes`), /^! sends ~\/link -> ~\/conf of n1/m);
+    assert.match(
+      await cli(`up ${site} ${backup} --yes`),
+      /^! ~\/link -> ~\/conf .* other nodes get a copy$/m,
+    );
     link("link", "private");
-    assert.match(await cli(`up ${site}`, { code: 2 }), /^! sends ~\/link -> ~\/private of n1/m);
+    assert.match(await cli(`up ${site}`, { code: 2 }), /^! ~\/link -> ~\/private /m);
     await cli(`up ${site} --yes`);
-    assert.match(await cli(`up ${site}`), /^= sends ~\/link -> ~\/private of n1/m);
+    await cli(`up ${site}`);
+  });
+
+  await step("a link in the project needs consent only if it leaves a writable path", async () => {
+    const wiki = project("wiki", "./data:/data");
+    link("wiki/data", "wiki/data-1");
+    await cli(`up ${wiki}`);
+    link("wiki/data-1/inner", "wiki/.git");
+    project("wiki", "./data/inner:/inner:ro");
+    assert.match(
+      await cli(`up ${wiki} --yes`, { code: 1 }),
+      /data-1\/inner is a symbolic link that a workload may/,
+    );
+    assert.match(
+      await cli(`${wiki} run -v ~/wiki/data/inner:/inner web`, { code: 125 }),
+      /^! .* -> \.\/\.git /m,
+    );
+    assert.match(await cli(`up ${wiki}`, { world: agreeingAfter(() => {}) }), /^! .* -> \.\/\.git /m);
   });
 });

@@ -42,7 +42,10 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
     for (
       const args of [UP, [...UP, "--no-from-docker"], [...UP, "-p", "other"], ["run", "--rm", "db", "true"]]
     ) {
-      assert.match(await cli(args, args[0] === "run" ? 125 : 1), /shop-db-1 writes \S+\/data, .*docker compose stop/);
+      assert.match(
+        await cli(args, args[0] === "run" ? 125 : 1),
+        /shop-db-1 writes \S+\/data, .*docker compose stop/,
+      );
     }
     assert.deepEqual(await agent.list(), []);
   });

@@ -1,6 +1,7 @@
 /** What becomes of the paths that the services of a project mount. See docs/guides/files.md. */
 
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
+import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import type { Deployment, Mounting } from "../deployment.ts";
 import { describeSources } from "../mount_sources.ts";
@@ -106,6 +107,11 @@ async function useRows(
   const rows = await useRealPaths(decided, mounting);
   useSharedVolumes(mounting);
   project.reaches = await reachesWith(rows, mounting);
+  const local = rows.filter(({ facts }) => facts !== undefined);
+  project.realPaths = new Map([
+    ...project.realPaths,
+    ...local.map(({ path }) => [path, realPath(path)] as const),
+  ]);
   project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
   return { rows, missing, sharing: sharingParagraph(useSharedFolders(project, known)) };
 }
