@@ -45,7 +45,7 @@ export const WRITES = {
       const compose = { services: { web }, volumes: { [`data${version}`]: {} } };
       await Deno.writeTextFile(`${agent.dir}/version`, `${version} `);
       await Deno.writeTextFile(`${agent.dir}/compose.yaml`, JSON.stringify(compose));
-      return ["deploy", "-p", "shop", "-f", `${agent.dir}/compose.yaml`];
+      return ["deploy", "--no-in-place", "-p", "shop", "-f", `${agent.dir}/compose.yaml`];
     },
     read: (agent) => output(agent, ["exec", "shop/web", "sh", "-c", `cat /version; ${PRINT_DATA}`]),
     expected: (version) => `${version} ${dataHash(0)}`,

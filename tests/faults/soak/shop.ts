@@ -51,7 +51,17 @@ export class Shop implements AsyncDisposable {
     const db = { environment: { RELEASE: `${Math.floor(revision / REVISIONS_PER_DATABASE)}` } };
     await Deno.writeTextFile(`${dir}/page`, `${revision}`);
     await Deno.writeTextFile(`${dir}/revision.yaml`, JSON.stringify({ services: { web, db } }));
-    return ["deploy", "--yes", "-p", "shop", "-f", `${dir}/compose.yaml`, "-f", `${dir}/revision.yaml`];
+    return [
+      "deploy",
+      "--yes",
+      "--no-in-place",
+      "-p",
+      "shop",
+      "-f",
+      `${dir}/compose.yaml`,
+      "-f",
+      `${dir}/revision.yaml`,
+    ];
   }
 
   /** Waits until each node answers with a revision. */
