@@ -6,6 +6,7 @@ import { write } from "./habits/site.ts";
 import { untilRecordsAgree } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 import { PlaceStore } from "../../runtime/places/place_store.ts";
+import { until } from "../support/until.ts";
 
 Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
@@ -59,26 +60,19 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     });
   }
 
-  await step("only rm deletes covered files, and volume remove then releases the folder", async () => {
-    const { cli, cwd, sh } = await deploy("emptied", covered);
-    await cli("down --volumes");
-    assert.match(await cli(`volume remove ${cwd}`, 1), /it is the covered folder .*delete its files there/);
-    assert.equal(await sh("cat data/rows; rm -r ./*"), "old");
-    await cli(`volume remove ${cwd}`);
-    await Deno.remove(cwd);
-  });
-
   await step("a covered disk keeps its lost+found, and gets the files back", async () => {
-    await shell('mkdir "$1"; mount -t tmpfs tmpfs "$1"; mkdir "$1/lost+found"', `${dir}/own`);
+    await shell('mkdir "$1"; mount -t tmpfs -o mode=755 tmpfs "$1"; mkdir "$1/lost+found"', `${dir}/own`);
     const { cli, sh } = await deploy("own", covered);
     assert.equal(await sh("echo new >data/rows; echo $(ls -A)"), "Caddyfile compose.yaml data");
     await cli("down --to-docker");
     assert.equal(await sh("cat data/rows; rmdir lost+found"), "new");
   });
 
+  const hidden = await deploy("hidden", covered);
+
   await step("a hidden folder is not live, and a failing one still names its project", async () => {
-    const { cli, cwd, sh } = await deploy("hidden", covered);
-    await sh('mount -t tmpfs tmpfs "$2"; cp compose.yaml "$2"');
+    const { cli, cwd, sh } = hidden;
+    await sh('mount -t tmpfs -o mode=755 tmpfs "$2"; cp compose.yaml "$2"');
     assert.match(await cli("apps hidden"), /is unavailable/);
     assert.match(await cli("up --yes", 1), /no longer leads to its live files/);
     // The lock keeps the agent from covering it again.
@@ -87,7 +81,16 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     await shell('umount "$1"; umount "$1"', cwd);
     assert.match(await cli("up --yes", 1), /Cannot read the covered folder/);
     assert.match(await cli("ps db"), /hidden/);
-    await cli("down");
+    await cli("down --volumes");
+  });
+
+  await step("only rm deletes covered files, and volume remove then releases the folder", async () => {
+    const { cli, cwd, sh } = hidden;
+    await until("it is covered again", async () => await sh("cat data/rows") === "old");
+    assert.match(await cli(`volume remove ${cwd}`, 1), /it is the covered folder .*delete its files there/);
+    await sh("rm -r ./*");
+    await cli(`volume remove ${cwd}`);
+    await Deno.remove(cwd);
   });
 
   for (const node of ["n1", "n2"]) {

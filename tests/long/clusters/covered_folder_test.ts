@@ -85,7 +85,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
   });
 
   await step(t, "a deploy is refused while its paths lead to other files", async () => {
-    await run(n1, "mount --no-canonicalize -t tmpfs tmpfs /srv/shop; cp -r compose.yaml settings /srv/shop");
+    await run(n1, "mount -t tmpfs -o mode=755 tmpfs /srv/shop; cp -r compose.yaml settings /srv/shop");
     assert.match(await run(n1, "! hypercore up --yes"), /no longer leads to its live files/);
     await until(
       "other nodes know it",

@@ -55,6 +55,15 @@ Deno.test("the build is one self-contained executable", async (t) => {
       assert.equal(JSON.parse(out).build, "self-extracting");
       assert.match(JSON.parse(out).deno, /^\d+\.\d+\.\d+$/);
     });
+    await t.step("it enters a working directory anew that was set aside and deleted", async () => {
+      const script =
+        `mkdir -p aside/site site; cd site; mv -T "$PWD" ../aside/site; rmdir ../site; mkdir "$PWD"
+        echo 'services: {web: {image: a}}' >"$PWD/compose.yaml"; "$0" config --services`;
+      const { out, err } = await command("sh", ["-c", script, hypercore], {
+        HYPERCORE_CACHE_DIR: join(dir, "b"),
+      }, dir);
+      assert.equal(out, "web", err);
+    });
     await t.step("a damaged unpacked copy is replaced", async () => {
       const cache = join(dir, "b");
       const main = join(unpacked(cache), "main.js");

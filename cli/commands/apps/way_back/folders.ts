@@ -26,17 +26,15 @@ export async function coveredFolders({ project, known, root }: Project): Promise
 }
 
 /** Returns the paths from which a deploy from elsewhere has filled volumes. Throws an Error with a reason if one cannot be replaced whole. */
-export async function filledPaths({ project, known: { folders }, root }: Project): Promise<Destination[]> {
+export async function filledPaths({ project, known, root }: Project): Promise<Destination[]> {
   const found: Destination[] = [];
-  for (const local of project.localMounts.toSorted((a, b) => a.path.length - b.path.length)) {
-    const { mount } = folders?.mounts.find((each) =>
-      each.service === local.service && each.mount!.target === local.target
-    ) ?? {};
-    const isFilled = folders?.origins.some(({ kind, volume }) =>
-      kind === "project" && volume === mount?.source
-    );
+  for (
+    const { mount, ...local } of filledMounts({ project, known }).sort((a, b) =>
+      a.path.length - b.path.length
+    )
+  ) {
     // A token can write to the volume of a path that the Compose files only let the application read.
-    if (mount === undefined || !isFilled || (local.isReadOnly && existsSync(local.path))) continue;
+    if (local.isReadOnly && existsSync(local.path)) continue;
     const path = await root.realPath(local.path);
     if (path === undefined) {
       throw new Error(
@@ -55,6 +53,17 @@ export async function filledPaths({ project, known: { folders }, root }: Project
     found.push({ path, volume: mount.source, inner: mount.subpath });
   }
   return found;
+}
+
+/** Returns the paths in the Compose files for which the services have filled volumes, each with that mount. */
+export function filledMounts({ project, known: { folders } }: Omit<Project, "root">) {
+  const { mounts = [], origins = [] } = folders ?? {};
+  return project.localMounts.flatMap((local) => {
+    const mount = mounts.find((each) => each.service === local.service && each.mount!.target === local.target)
+      ?.mount;
+    const isFilled = origins.some(({ kind, volume }) => kind === "project" && volume === mount?.source);
+    return isFilled ? { ...local, mount: mount! } : [];
+  });
 }
 
 /** Returns the paths whose content Docker or Git would run as root. Of a link, both ends count. */

@@ -32,7 +32,7 @@ import { knownFolders } from "../mounts/known_folders.ts";
 import { rootAccess } from "../mounts/root.ts";
 import { ask } from "../question.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
-import { coveredFolders, filledPaths } from "./folders.ts";
+import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
 import type { Leaving } from "./leaving.ts";
 import { strayEntries } from "./stray_entries.ts";
 import { DockerEngine } from "../docker/engine.ts";
@@ -99,7 +99,10 @@ async function plan(
     each.isGlobal ? onNode(each, { id: nodeId }) : each
   );
   const { names, slots } = mountedVolumes(application, nodeId);
-  const ofPaths = [...await root.places(), ...filled].map(({ volume }) => volume);
+  const ofPaths = [
+    ...(await root.places()).map(({ volume }) => volume),
+    ...filledMounts({ project, known }).map(({ mount }) => mount.source),
+  ];
   const leaving = {
     ...command,
     known,
