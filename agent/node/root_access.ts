@@ -68,6 +68,11 @@ export class RootAccess {
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
   }
 
+  /** Reports whether this node gives all workloads an access to a path without symbolic links. */
+  isOpenToAll(wanted: AllowedPath): boolean {
+    return allowedFolder(wanted, new Allowlist({ dataDir: this.dataDir }).recordedPaths()) !== undefined;
+  }
+
   /** Returns the paths of this node to which some workloads may write. */
   writablePaths(): AllowedPath[] {
     return this.#paths().filter(({ access }) => access !== "ro");

@@ -82,6 +82,9 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     await agent.ok("exec", "shop/web", "cat", "/data/row", "/etc/site.conf"),
     "changed\nchanged\n",
   );
+  for (const path of ["data/row", "site.conf"]) {
+    assert.equal(await Deno.readTextFile(`${cwd}/${path}`), "changed\n");
+  }
   await Deno.writeTextFile(`${cwd}/data/new`, "new");
   assert.match(await deploy(), /^= web +keep$/m);
   assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row", "/data/new"), "changed\nnew");

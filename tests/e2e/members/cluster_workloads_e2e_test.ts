@@ -532,7 +532,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
   await step(test, "services that share volumes start on one node, and move together", async () => {
     await Deno.mkdir(`${n1.dir}/posts`);
     await Deno.writeTextFile(`${n1.dir}/blog.yaml`, BLOG);
-    await n1.ok("deploy", "--file", `${n1.dir}/blog.yaml`, "--project-name", "blog");
+    await n1.ok("deploy", "--no-in-place", "--file", `${n1.dir}/blog.yaml`, "--project-name", "blog");
     const [from, ...others] = await nodesOf("blog/");
     assert.deepEqual(others, [from, from]);
     await n1.ok("exec", "blog/reader", "sh", "-c", "echo picture >/uploads/file");

@@ -103,9 +103,11 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
     await n1.ok("deploy", "--file", `${n1.dir}/compose.yaml`);
     const script = "busybox wget -qO /dev/null http://web:8080/ && cat /sys/fs/cgroup/memory.max";
     assert.equal(await n1.ok("exec", "pair/client", "sh", "-c", script), `${512 << 20}\n`);
-    // These paths share a volume.
     const write = "touch /in/a /out/b; echo written >>/note; ls -A /in; ls -A /out; cat /note";
     assert.equal(await n1.ok("exec", "pair/client", "sh", "-ec", write), "a\nb\nsent written\n");
+    assert.equal(await Deno.readTextFile(`${n1.dir}/note`), "sent written\n");
+    await Deno.writeTextFile(`${n1.dir}/in/c`, "of the node");
+    assert.equal(await n1.ok("exec", "pair/client", "cat", "/in/c"), "of the node");
     await n1.ok("remove", "pair");
   });
 

@@ -1,19 +1,20 @@
 /** Gathers the input of decide.ts from the project and from this machine. Changes nothing. */
 
 import { lstatSync } from "node:fs";
-import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import { commonFolder, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
 import { entryFor } from "../../../../agent/spec/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 import { isSmall } from "./content.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
-import { excludedFolders } from "./exclusions.ts";
+import { excludedFolders, includedFolders } from "./exclusions.ts";
 import { followLinks } from "./links.ts";
 import { rootAccess } from "./root.ts";
 
@@ -31,12 +32,12 @@ export function pathMountsOf({ project, known }: Mounting): PathMount[] {
 
 /** Returns what this machine has at those paths that mean its files. Throws {@linkcode CommandError} for one that cannot be resolved. */
 export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
-  const { project, known, isAtHome, action } = mounting;
+  const { project, isAtHome, action } = mounting;
   const binds = bindsOf(project.application.services);
   const facts = new Map<string, PathFacts>();
   for (const [path, own] of Map.groupBy(mounts, ({ path }) => path)) {
     const isHere = own.some(({ isOfProject }) => isOfProject) ||
-      (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, known)));
+      (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, mounting)));
     try {
       if (isHere) facts.set(path, inspect(own, mounting));
     } catch (cause) {
@@ -56,9 +57,14 @@ export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): bo
 }
 
 /** Reports whether a path outside the project means the files of the called node, and not those of whichever node runs the service. */
-function isOnlyHere(bind: Bind, known: Mounting["known"]): boolean {
+function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
+  const { known } = mounting;
   const { service, service: { template }, mount, path } = bind;
-  if (known.folders?.volumes.some((each) => isWithin(path, each.path))) return true;
+  const real = realPath(path);
+  const covered = [...known.folders?.volumes.map(({ path }) => path) ?? [], ...includedFolders(mounting)];
+  if (covered.some((folder) => isWithin(real, folder))) return true;
+  // What is only read in a folder of `node allow` may be provided on several nodes.
+  if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
   if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
   return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service));
 }

@@ -97,7 +97,9 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   const found = new Map<string, Allowance>();
   // Of two entries for one path, the writable one counts.
   for (const { mount } of binds.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
-    const entry = await root.missingEntry({ ...mount, allowsSetuid: mount.home !== "" });
+    // A folder that all workloads share keeps the setuid filter that its node has chosen.
+    const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: mount.source, access: "rw" });
+    const entry = await root.missingEntry({ ...mount, allowsSetuid });
     if (entry !== undefined) found.set(subjectOf(entry), { entry, source: mount.source });
   }
   return [...found.values()];
