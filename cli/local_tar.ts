@@ -67,26 +67,6 @@ export async function* pack(
   yield* outputOf(child);
 }
 
-/** Like {@linkcode pack}, for single entries of a folder with their owners. A directory does not bring its content. */
-export async function* packPaths(
-  folder: string,
-  { paths, signal }: { paths: readonly string[]; signal: AbortSignal },
-): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  const list = await Deno.makeTempFile();
-  try {
-    await Deno.writeTextFile(list, paths.map((path) => `./${path}\0`).join(""));
-    const selection = [`--directory=${folder}`, "--no-recursion", "--null", `--files-from=${list}`];
-    yield* outputOf(
-      run(["tar", "--create", "--file=-", "--sparse", "--numeric-owner", ...selection], {
-        stdin: "null",
-        signal,
-      }),
-    );
-  } finally {
-    await Deno.remove(list);
-  }
-}
-
 async function* outputOf(child: Deno.ChildProcess): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const errors = new Response(child.stderr).text();
   try {

@@ -20,7 +20,6 @@ import type { NodeContext } from "../wing.ts";
 import type { WorkloadsWing } from "../workloads/mod.ts";
 import { AppStore } from "./apps/app_store.ts";
 import { type Apps, openApps } from "./apps/mod.ts";
-import { PathGuard } from "./apps/origins/path_guard.ts";
 import type { RunVotes } from "./cron/electors.ts";
 import { openRunVotes, openSchedules } from "./cron/mod.ts";
 import { ScheduleRecords } from "./cron/schedule_records.ts";
@@ -32,6 +31,8 @@ import { FailedStarts } from "./moves/failed_starts.ts";
 import { type Moves, openFailback, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
+import { requireCompleteVolumes } from "./apps/app_folders.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 
 /** The stored applications and schedules. Lower wings read them too, so they open before those. */
 export interface DesiredState {
@@ -94,7 +95,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   const { manager, workloadSecrets } = options.workloads;
   const { attestations, clusterProofs } = options.trust;
   const { volumes, registers, backups, imageRecords } = options.storage;
-  const { transfers, placement, placement: { placer }, moves, paths } = openPlacementAndMoves(node, options);
+  const { transfers, placement, placement: { placer }, moves } = openPlacementAndMoves(node, options);
   const forwarding = stack.add(openForwarding({
     nodeName,
     cluster,
@@ -135,7 +136,6 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     network,
     spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
     pinIfPrivileged: (request, signal) => pinIfPrivileged(request, { images, imageRecords, signal }),
-    checkMounts: (request, signal) => paths.check(request, signal),
     stop: (id) => calls.stop(id),
     lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
     workloadSecrets,
@@ -147,7 +147,6 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     settings: node.settings,
     identity,
     store: appStore,
-    paths,
     sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
     cluster,
     network,
@@ -189,14 +188,6 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     apps,
     signedCalls,
   }));
-  const paths: PathGuard = new PathGuard({
-    store: apps,
-    volumeRecords,
-    core,
-    schedules,
-    network,
-    folderUses: () => placement.folders.uses(),
-  });
   const placement = stack.add(openPlacement({
     config,
     settings,
@@ -220,7 +211,8 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     receiver: transfers.receiver,
     discovery: options.discovery,
     entry: options.entry,
-    checkMounts: (request, signal) => paths.check(request, signal),
+    checkMounts: (request) =>
+      requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
     logTag: () =>
       logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
@@ -278,5 +270,5 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
       log,
     }),
   );
-  return { transfers, placement, moves, paths };
+  return { transfers, placement, moves };
 }

@@ -33,7 +33,6 @@ import {
 } from "./secrets.ts";
 import { checkTtl } from "./ttl.ts";
 import { checkVm, isVm } from "./vm.ts";
-import { pathInPart } from "./volume_parts.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -458,7 +457,7 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
     { target },
   ) => target);
   const targets = new Set(
-    mounts.filter((mount) => !(/^[^/]+$/.test(pathInPart(mount)) && seeded.includes(mount.target)))
+    mounts.filter((mount) => !(/^[^/]+$/.test(mount.subpath) && seeded.includes(mount.target)))
       .map(({ target }) => target),
   );
   const variables = Object.keys(secretEnv);

@@ -3,10 +3,15 @@
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { type Mount, MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { GuardedMount, MountChoice } from "../../proto/gen/hypercore/v1/origin_pb.ts";
+import type { AppFolders, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type GuardedMount,
+  GuardedMountSchema,
+  type LocalMount,
+  type MountChoice,
+  type VolumeOrigin,
+} from "../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
-import { isWithin } from "../../runtime/volumes/names.ts";
 
 /** Identifies a mount within an application. */
 export interface MountPlace {
@@ -47,19 +52,75 @@ export function sourceKey({ type, source, subpath }: Mount): string {
   return `${type}:${type === "bind" ? posix.resolve("/", source) : posix.join(source, subpath)}`;
 }
 
-/** Reports whether a volume takes the place of a folder or file. Those of anonymous mounts have two dots in their names. */
+/** Reports whether a volume stands for a folder or file. Those of anonymous mounts have two dots in their names. */
 export function isFolderVolume(volume: string, application: string): boolean {
   return volume.startsWith(`${application}.`) && !volume.includes("..");
 }
 
-/** Returns an error message if a choice names no mount of these services, nor a path in a folder of a node that they mount. */
+/** Reports whether a volume stands for a path of a project, and is no covered folder. */
+export function isFilledVolume(
+  volume: string,
+  { application, volumes }: Pick<AppFolders, "volumes"> & { application: string },
+): boolean {
+  return isFolderVolume(volume, application) && !volumes.some((each) => each.volume === volume);
+}
+
+/** Returns a `LocalMount.path` relative to another one; undefined unless it is at or in that. */
+export function pathBelow(path: string, outer: string): string | undefined {
+  if (!`${path}/`.startsWith(`${outer}/`)) return undefined;
+  const rest = path.slice(outer.length + 1);
+  return rest.split("/")[0] === ".." ? undefined : rest;
+}
+
+/** Returns the folders of the project whose current data is in filled volumes, the innermost first. */
+export function filledFolders({ origins, mounts }: AppFolders): VolumeOrigin[] {
+  return origins.filter(({ kind, volume }) =>
+    kind === "project" && mounts.some(({ mount }) => mount!.source === volume && mount!.subpath === "")
+  ).sort((a, b) => b.path.length - a.path.length);
+}
+
+/** Returns the stored guards, and one for each other mount in the {@linkcode filledFolders}, such as that of a renamed service. */
+export function guardsOf(folders: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
+  const filled = filledFolders(folders);
+  const implied = localMounts.flatMap(({ service, target, path }) => {
+    const origin = filled.find((each) => pathBelow(path, each.path) !== undefined);
+    if (origin === undefined || guardFor({ service, target }, folders.mounts) !== undefined) return [];
+    const { volume } = origin;
+    const mount = {
+      type: "volume",
+      source: volume,
+      subpath: pathBelow(path, origin.path),
+      target,
+      noCopy: true,
+    };
+    return create(GuardedMountSchema, { service, volume, mount });
+  });
+  return [...folders.mounts, ...implied];
+}
+
+/** Returns the first guard of a mount; undefined if there is none. */
+export function guardFor(
+  { service, target }: MountPlace,
+  guards: readonly GuardedMount[],
+): GuardedMount | undefined {
+  return guards.find((each) => each.service === service && each.mount!.target === target);
+}
+
+/** Returns the flags that make one choice for these mounts. */
+export function flagsFor(mounts: readonly MountPlace[], choice: "keep" | "switch"): string {
+  const quoted = (text: string) => /^[\w./:=@+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  return mounts.map((mount) => `--mount-data ${quoted(`${mountName(mount)}=${choice}`)}`).join(" ");
+}
+
+/** Returns an error message if a choice names no mount of these services. */
 export function choiceProblem(
   choices: readonly MountPlace[],
   services: readonly Service[],
 ): string | undefined {
   const unknown = choices.find(({ service, target }) =>
-    !services.filter(({ name }) => name === service).flatMap(mountsOf)
-      .some((mount) => mount.type === "bind" ? isWithin(target, mount.target) : mount.target === target)
+    !services.filter(({ name }) => name === service).flatMap(mountsOf).some((mount) =>
+      mount.target === target
+    )
   );
   return unknown &&
     `--mount-data: there is no mount "${
@@ -75,7 +136,7 @@ export function sourceChanges(
   return mountsOf(service).flatMap((given) => {
     const place = { service: service.name, target: given.target };
     const key = sourceKey(given);
-    const guard = guards.find((each) => each.service === service.name && each.mount!.target === given.target);
+    const guard = guardFor(place, guards);
     if (guard === undefined || sourceKey(guard.mount!) === key) return [];
     const keeps = entryFor(place, choices)?.keeps ?? (guard.aliases.includes(key) || undefined);
     return { ...place, guard, given, choice: keeps === undefined ? undefined : keeps ? "keep" : "switch" };

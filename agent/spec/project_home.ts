@@ -55,9 +55,11 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   const switched = request.choices.filter(({ keeps }) => !keeps).map(mountName);
   if (changed.every((name) => switched.includes(name))) return undefined;
   const flags = changed.map((name) => `--mount-data ${name}=switch`).join(" ");
-  return `${reason}${
-    from === undefined ? " without --no-in-place" : ""
-  }, or leave the files there behind with ${flags}`;
+  if (from === undefined) {
+    return `${reason} without --no-in-place; to take the data along, first run "hypercore down ${application}", ` +
+      `and then deploy from that folder with --no-in-place ${flags}`;
+  }
+  return `${reason}, or leave the files there behind with ${flags}`;
 }
 
 /** Returns an application's record with another home. The paths within the project go along, and the others stay as they are. */

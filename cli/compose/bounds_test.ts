@@ -66,15 +66,15 @@ Deno.test("the number of files and services is limited", async () => {
   );
 });
 
-Deno.test("a folder that is too large to be sent becomes a volume", async () => {
+Deno.test("a read-only path that is too large for a record becomes an image", async () => {
   const volumes = (...list: string[]) => `services: {a: {image: x, volumes: ${JSON.stringify(list)}}}`;
   const large = "x".repeat(MAX_CONTENT_BYTES);
-  const many = Object.fromEntries(Array.from({ length: 1_001 }, (_, index) => [`many/${index}`, ""]));
+  const many = Object.fromEntries(Array.from({ length: 1_016 }, (_, index) => [`many/${index}`, ""]));
   const text = volumes("./large:/large:ro", "./many:/many:ro");
-  const { seeds } = await readFiles({ "compose.yaml": text, "large/x": large, ...many });
-  assert.deepEqual(seeds.map(({ volume }) => volume), ["shop.large", "shop.many"]);
+  const { copies } = await readFiles({ "compose.yaml": text, "large/x": large, ...many });
+  assert.deepEqual(copies.mounts.map(({ mount }) => mount?.type), ["image", "image"]);
   const mounted = await readFiles({ "compose.yaml": volumes("./x:/x"), x: `${large}x` });
-  assert.deepEqual(mounted.seeds.map(({ volume }) => volume), ["shop.x"]);
+  assert.deepEqual(mounted.copies.mounts.map(({ filled }) => filled?.volume), ["shop.x"]);
   const tooLarge = {
     "compose.yaml": "{services: {a: {image: x, configs: [x]}}, configs: {x: {file: ./x}}}",
     x: `${large}x`,

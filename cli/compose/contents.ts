@@ -13,7 +13,17 @@ export class Contents {
   readonly #contents = new Map<string, Content>();
   #bytes = 0;
 
-  constructor(private readonly application: string) {}
+  constructor(private readonly application: string, earlier: readonly Content[] = []) {
+    for (const content of earlier) {
+      this.#contents.set(content.digest, content);
+      this.#bytes += content.data.length;
+    }
+  }
+
+  /** Reports whether the limits of the application allow this further content. */
+  hasRoomFor(data: Uint8Array): boolean {
+    return this.#contents.size < MAX_CONTENTS && this.#bytes + data.length <= MAX_CONTENTS_BYTES;
+  }
 
   /**
    * Adds the content of a file, or the tar archive of a directory. Returns the mount for it. Throws an Error if a size limit is

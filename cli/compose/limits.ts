@@ -17,13 +17,11 @@ export const MAX_FILES = 100;
 export const MAX_EXTENSIONS = 32;
 /**
  * Maximum size of a file or folder archive that is sent with an application, bytes. The agents store it in a record, whose size
- * is limited. A larger file is refused, and a larger folder becomes a volume.
+ * is limited. A larger secret or config is refused, and a larger read-only path is sent as an image.
  */
 export const MAX_CONTENT_BYTES = MAX_VALUE_BYTES - 4_096;
-/** Maximum number of files and subfolders in a folder that is sent with an application. A folder with more becomes a volume. */
-export const MAX_CONTENT_FILES = 1_000;
 /**
  * Maximum total size of the files sent with an application, in bytes. Leaves room for the service definitions in the same API
- * message, whose size is limited. Beyond the limit, the files are refused.
+ * message, whose size is limited. Beyond the limit, read-only paths are sent as images, and other files are refused.
  */
 export const MAX_CONTENTS_BYTES = 3_145_728;

@@ -55,7 +55,7 @@ export const ROOT_KEYS = [
  * Reads the Compose files of an application and the files to which they refer. Throws {@linkcode UsageError} with file, line,
  * column and key at the first error.
  */
-export async function readApplication(input: ComposeInput): Promise<ComposeApplication> {
+export function readApplication(input: ComposeInput): ComposeApplication {
   const { model, name, isNamedByFiles, variables, notes, reaches, files, folder } = readModel(input);
   const contents = new Contents(name);
   const active = activeServices(model, [
@@ -71,15 +71,12 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     reaches,
     notes,
     contents,
-    seeds: new Map(),
-    keptFiles: new Map(),
-    hasRealPaths: input.hasRealPaths === true,
     localMounts: [],
   };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
   for (const [key, section] of active) {
-    const service = await readService(key, { section, project });
+    const service = readService(key, { section, project });
     const other = services.find((each) => each.service.name === service.name);
     if (other !== undefined) {
       throw invalid(section, `it would have the same host name as the service ${other.key}`);
@@ -130,8 +127,6 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     notes: notes.all,
     localMounts: project.localMounts,
     excludedFolders: services.flatMap(({ service }) => service.excludedFolders),
-    seeds: [...project.seeds.values()],
-    keptFiles: [...project.keptFiles.values()],
     builds,
     folder: reaches.folder,
     ownsFolder: reaches.isInProject(reaches.folder),

@@ -8,12 +8,12 @@ const withVolumes = (...volumes: string[]) =>
   `services: {web: {image: x, volumes: ${JSON.stringify(volumes)}}}`;
 
 async function mountsOf(files: TestFiles) {
-  const { application, noteTexts: notes, seeds, folder } = await readFiles(files);
+  const { application, noteTexts: notes, copies } = await readFiles(files);
   const { mounts, files: contents, devices } = application.services[0].template!;
   return {
     application,
-    notes: notes.filter((note) => /\.volumes|: volumes/.test(note)),
-    seeds: seeds.map((seed) => ({ ...seed, folder: seed.folder.slice(folder.length) })),
+    notes: notes.filter((note) => /\.volumes|: volumes|no file/.test(note)),
+    filled: copies.mounts.flatMap(({ filled }) => filled?.label ?? []),
     mounts: mounts.map(({ type, source, target }) => `${type} ${source} ${target}`),
     contents: contents.map(({ target, mode, isDirectory }) => [target, mode.toString(8), isDirectory]),
     devices,
@@ -39,31 +39,21 @@ Deno.test("files and folders that a service only reads are sent with the applica
 });
 
 Deno.test("folders that a service writes become volumes with their files", async () => {
-  const { mounts, seeds, notes } = await mountsOf({
+  const { mounts, filled } = await mountsOf({
     "compose.yaml": withVolumes("./data/db:/db", "./new:/new", "../up:/up", "/cache", "/cache"),
     "data/db/rows": "1",
   });
-  assert.deepEqual(seeds, [{
-    subpath: "",
-    volume: "shop.data.db",
-    folder: "/data/db",
-    services: ["web"],
-    isReadOnly: false,
-  }]);
+  assert.deepEqual(filled, ["./data/db"]);
   assert.deepEqual(mounts, [
     "volume shop.data.db /db",
     "volume shop.new /new",
     "volume shop.parent--folder.up /up",
     "volume shop.web..cache /cache",
   ]);
-  assert.match(
-    notes[0],
-    /it is kept in a volume, which is filled from the folder and receives your edits on each deploy/,
-  );
 });
 
 Deno.test("a service that only reads a folder sees what another one writes to it", async () => {
-  const { application, seeds } = await readFiles({
+  const { application } = await readFiles({
     "compose.yaml": `
 services:
   nginx: {image: x, volumes: ["./certs:/certs:ro", "site:/site:ro", "./html:/html:ro"]}
@@ -76,12 +66,11 @@ volumes: {site: {driver_opts: {type: none, o: bind, device: ./site}}}
   });
   const sources = application.services.map(({ template }) => template!.mounts.map(({ source }) => source));
   assert.deepEqual(sources, [["shop.certs", "shop.site"], ["shop.certs", "shop.site"]]);
-  assert.deepEqual(seeds.map(({ services }) => services), [["nginx", "certbot"], ["nginx", "certbot"]]);
   assert.equal(application.services[0].template!.files.length, 1);
 });
 
 Deno.test("a service without an active profile does not turn a folder into a volume", async () => {
-  const { application, seeds } = await readFiles({
+  const { application } = await readFiles({
     "compose.yaml": `
 services:
   nginx: {image: x, volumes: ["./html:/html:ro"]}
@@ -89,7 +78,7 @@ services:
 `,
     "html/a.html": "",
   });
-  assert.deepEqual([application.services[0].template!.files.length, seeds], [1, []]);
+  assert.deepEqual(application.services[0].template!.files.length, 1);
 });
 
 Deno.test("what lies in or around a written folder is a part of the same volume", async () => {
@@ -123,7 +112,7 @@ volumes: {own: , shop_old: {external: true}, old: {external: {name: data}}}
 
 Deno.test("folders of the same name beside different files become different volumes", async () => {
   const service = (name: string) => `services: {${name}: {image: x, volumes: ["./data:/data"]}}`;
-  const { application, seeds, folder } = await readFiles({
+  const { application, copies, folder } = await readFiles({
     "compose.yaml": "include: [one/compose.yaml, two/compose.yaml]",
     "one/compose.yaml": service("one"),
     "one/data/rows": "1",
@@ -132,23 +121,25 @@ Deno.test("folders of the same name beside different files become different volu
   });
   const volumes = application.services.map(({ template }) => template!.mounts[0].source);
   assert.deepEqual(volumes, ["shop.one.data", "shop.two.data"]);
-  assert.deepEqual(seeds.map((seed) => seed.folder), [`${folder}/one/data`, `${folder}/two/data`]);
+  assert.deepEqual(copies.mounts.map(({ filled }) => filled?.path), [
+    `${folder}/one/data`,
+    `${folder}/two/data`,
+  ]);
 });
 
 Deno.test("other absolute paths are those of the node", async () => {
-  const { mounts, devices, notes } = await mountsOf({
+  const { mounts, devices } = await mountsOf({
     "compose.yaml": withVolumes("/srv/media:/media", "/dev/dri:/dev/dri", "/dev/urandom:/dev/random"),
   });
   assert.deepEqual([mounts, devices], [["bind /srv/media /media", "bind /dev/urandom /dev/random"], [
     "/dev/dri:/dev/dri",
   ]]);
-  assert.match(notes[0], /it mounts \/srv\/media from the node that runs the service/);
   assert.match(
     await errorOf(withVolumes("/var/run/docker.sock:/var/run/docker.sock:ro")),
     /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,
   );
   const missing = await mountsOf({ "compose.yaml": withVolumes("./a.conf:/a.conf") });
-  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so the service gets an empty folder/);
+  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so web gets an empty folder/);
 });
 
 Deno.test("the options of mounts reach the request, and the system's paths pin nothing", async () => {
@@ -201,7 +192,7 @@ Deno.test("a file that one replica can write is in a volume, which its readers s
     template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
   );
   assert.deepEqual(parts, [["shop.db/db"], ["shop.db/db"], []]);
-  assert.match(notes.join("\n"), /many\.volumes\[0\]: .* the service cannot change it/);
+  assert.match(notes.join("\n"), /each replica of many, which cannot change it/);
   const template = services[0].template!;
   template.files[0].record = "secret/key";
   assert.throws(

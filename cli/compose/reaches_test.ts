@@ -81,7 +81,8 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
   "volumes": [
     ["file out/vars", "volumes: [./link:/a]"],
     ["file out", "volumes: [./linked:/a]"],
-    ["file out/vars", "volumes: ['./html:/a:ro']"],
+    // A link in a sent folder stays a link.
+    ["", "volumes: ['./html:/a:ro']"],
     ["file out", "volumes: [a:/a]", "volumes: {a: {driver_opts: {o: bind, device: ../out}}}"],
     ["folder /srv:ro; folder /mnt:rw", "volumes: ['/srv:/a:ro', /mnt:/b]"],
     ['device /dev/dri:/dev/dri; privilege user namespace "host"', "volumes: [/dev/dri:/dev/dri]"],

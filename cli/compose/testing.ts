@@ -2,15 +2,17 @@ import { dirname, join } from "node:path";
 import { UsageError } from "../exit.ts";
 import { readApplication } from "./mod.ts";
 import type { ComposeApplication, ComposeInput } from "./types.ts";
+import { planMountsOffline } from "../commands/apps/mounts/mod.ts";
+import type { CopyPlan } from "../commands/apps/mounts/copies.ts";
 
 /** Files that a test creates in a new folder, by path; `null` creates a subfolder, `link` a symbolic link. */
 export type TestFiles = Readonly<Record<string, string | Uint8Array | null | { link: string }>>;
 
-/** Reads an application from files in a new folder named `shop`, which is removed afterwards. Also returns the texts of its notes. Folders in place are relative to it. */
+/** Reads an application from files in a temporary folder named `shop`, with the mounts of a deployment from elsewhere. */
 export async function readFiles(
   files: TestFiles,
   input: Partial<ComposeInput> = {},
-): Promise<ComposeApplication & { noteTexts: string[] }> {
+): Promise<ComposeApplication & { noteTexts: string[]; copies: CopyPlan }> {
   const root = await Deno.realPath(await Deno.makeTempDir());
   const folder = join(root, "shop");
   try {
@@ -22,9 +24,9 @@ export async function readFiles(
       else if (content !== null) await Deno.symlink(content.link, file);
     }
     const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: folder };
-    const plannedInPlace = input.plannedInPlace?.map((each) => ({ ...each, path: join(folder, each.path) }));
-    const project = await readApplication({ ...defaults, ...input, plannedInPlace });
-    return { ...project, noteTexts: project.notes.map(({ text }) => text) };
+    const project = readApplication({ ...defaults, ...input });
+    const copies = await planMountsOffline(project, "Cannot deploy");
+    return { ...project, copies, noteTexts: project.notes.map(({ text }) => text) };
   } finally {
     await Deno.remove(root, { recursive: true });
   }

@@ -1,6 +1,5 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Note } from "../output/notes.ts";
-import type { VolumePart } from "../../agent/spec/volume_parts.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {
@@ -23,10 +22,6 @@ export interface ComposeInput {
   environment: Readonly<Record<string, string>>;
   /** Absolute path of the working directory. */
   cwd: string;
-  /** Whether the paths of the project are bind mounts of this machine, like all others. */
-  hasRealPaths?: boolean;
-  /** Folders that count as in place besides those that this machine has, because the command is about to put them there. */
-  plannedInPlace?: readonly FolderInPlace[];
 }
 
 /** A folder of this machine that shows the live files of an application, or fails while they are on another node. */
@@ -36,7 +31,7 @@ export interface FolderInPlace {
   application: string;
 }
 
-/** An application read from Compose files, with the volumes and images that must be created before its deployment. */
+/** An application read from Compose files, with the images that must be built before its deployment. */
 export interface ComposeApplication {
   application: Application;
   /** Names of the services whose profiles are not active. */
@@ -45,9 +40,6 @@ export interface ComposeApplication {
   orphans?: "remove" | "ignore";
   /** Notes for the user about differences from Docker Compose, in the order of the files. */
   notes: readonly Note[];
-  /** Volumes to create and fill from a local folder, unless they already exist. */
-  seeds: readonly VolumeSeed[];
-  keptFiles: readonly KeptFile[];
   localMounts: readonly LocalMount[];
   /** Paths of the nodes that `x-hypercore.excluded_folders` keeps from becoming volumes. */
   excludedFolders: readonly string[];
@@ -96,26 +88,6 @@ export interface Reach {
   usedBy: string[];
 }
 
-/** A small local file that a service can write. It is sent with the application, as the first content of a file in a volume. */
-export interface KeptFile extends VolumePart {
-  /** Absolute path here. The file has the same name in its part of the volume. */
-  path: string;
-}
-
-/** A part of a volume that is initialized with the files of a local folder. */
-export interface VolumeSeed extends VolumePart {
-  /** Whether all services mount it read-only. */
-  isReadOnly: boolean;
-  /** Absolute path of the local folder. */
-  folder: string;
-  /** Name of the only file of the folder that belongs in the volume; absent for all. */
-  file?: string;
-  /** Whether this deployment lets the node copy it, so that nothing is sent. */
-  isCopied?: boolean;
-  /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
-  services: string[];
-}
-
 /** A mount of a file or folder of the project. */
 export interface LocalMount {
   service: string;
@@ -123,8 +95,8 @@ export interface LocalMount {
   /** Absolute. */
   path: string;
   isReadOnly: boolean;
-  /** Name of the volume that this path would have alone. */
-  ownVolume: string;
+  /** Relative to the project's folder, such as `./data`, `../data` or `.`. */
+  label: string;
 }
 
 /** An image to build from local files. */

@@ -141,13 +141,19 @@ export async function seedFile(
   await volume.moveIn(draft, markName(name));
 }
 
-/** Reports whether a container has written the file that {@linkcode seedFile} has put at `path` in the directory `root`. */
-export async function isFileWritten(root: string, path: string): Promise<boolean> {
+/** Returns the digests, deployed and present, of the file that {@linkcode seedFile} has put at `path` in the directory `root`. */
+export async function inspectSeededFile(
+  root: string,
+  path: string,
+): Promise<{ isWritten: boolean; digests: string[] }> {
   const name = posix.basename(path);
   using volume = openRoot(root);
   using folder = volume.open(posix.dirname(path));
   using file = await folder.stat(name) && folder.openUnresolved(name);
-  return file !== undefined && isWritten(await describe(file), await readMark(folder, name));
+  if (file === undefined) return { isWritten: false, digests: [] };
+  const found = await describe(file);
+  const mark = await readMark(folder, name);
+  return { isWritten: isWritten(found, mark), digests: [mark.split(" ")[0], found.content] };
 }
 
 async function readMark(folder: ForeignFile, name: string): Promise<string> {

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
-import { MAX_CONTENT_BYTES } from "../../cli/compose/limits.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -20,7 +19,7 @@ function write(path: string, text: string): void {
   Deno.writeTextFileSync(path, text);
 }
 
-Deno.test("the agent guards converted mounts and their originals", async ({ step }) => {
+Deno.test("the agent guards filled volumes, and nothing is merged", async ({ step }) => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(
     await Deno.realPath(await Deno.makeTempDir()),
@@ -33,9 +32,11 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     HYPERCORE_DATA_DIR: node.dataDir,
   };
   const root = { env, files: { [`${node.dataDir}/${TOKEN_FILE}`]: TOKEN } };
-  /** Runs a command in a project's folder, and returns all its output. */
-  const cli = async (line: string, { code = 0, project = "shop", token = "" } = {}) => {
-    const world = token === "" ? root : { env: { ...env, HYPERCORE_TOKEN: token } };
+  /** Runs a command in a project's folder, by default as on another machine, and returns all its output. */
+  const cli = async (line: string, { code = 0, project = "shop", isAtHome = false } = {}) => {
+    const world = isAtHome
+      ? root
+      : { env: { ...env, HYPERCORE_TOKEN: TOKEN, HYPERCORE_DATA_DIR: `${dir}/none` } };
     const result = await runCli(line.split(" "), { ...world, cwd: `${dir}/${project}` });
     assert.equal(result.code, code, result.out + result.err);
     return result.out + result.err;
@@ -58,7 +59,7 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     const copies = volumes.map((volume) => ({
       volume,
       kind,
-      locations: [{ path: `/origin/${volume}`, node: "n1" }],
+      path: `/origin/${volume}`,
     }));
     const call = apps.beginCopy({ application, sources: { copies } }, { headers, signal: life.signal })
       [Symbol.asyncIterator]();
@@ -85,14 +86,23 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     );
   };
 
-  await step("only the deployment that converts a folder warns of backup jobs", async () => {
+  await step("a writable folder fills its volume once, and a clone deletes nothing", async () => {
     write(`${dir}/shop/data/sub/1`, "row");
     define("shop", "./data:/data");
+    await cli("up");
+    Deno.chmodSync(`${dir}/shop/data/sub/1`, 0o600);
+    await cli("up");
+    write(`${dir}/clone/shop/data/.gitkeep`, "");
+    define("clone/shop", "./data:/data");
+    await cli("up", { project: "clone/shop" });
+    write(`${dir}/shop/data/sub/1`, "new");
     assert.match(
-      await cli("up"),
-      /^warning: from now on, what services write to \.\/data is kept in volumes/m,
+      await cli("up --yes", refused),
+      /\.\/data have changed.*--mount-data db:\/data=keep.*hypercore cp.*:ro/,
     );
-    assert.doesNotMatch(await cli("up"), /stale/);
+    await cli("up --mount-data db:/data=keep");
+    assert.equal((await cli("up")).match(/\.\/data is not used: the volume shop\.data is kept/g)?.length, 1);
+    assert.equal(read("shop.data", "sub/1"), "row");
   });
 
   await step("any other source is refused, also with --yes, in run and after down", async () => {
@@ -104,18 +114,18 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
         /db:\/data has its data in the volume shop\.data \(from \.\/data\), and would get/,
       );
     }
-    assert.match(await cli("run db true", { code: 125 }), /would get \.\/rows instead/);
+    assert.match(await cli("run db true", { code: 125 }), /would get the volume shop\.rows/);
     await cli("down --volumes");
     assert.match(await cli("up", refused), /--mount-data db:\/data=keep .* --mount-data db:\/data=switch/);
     assert.match(await cli("up --mount-data db:/dat=keep", { code: 2 }), /there is no mount "db:\/dat"/);
     assert.deepEqual(node.running.volumeRecords.holders().map(({ name }) => name), ["shop.data"]);
   });
 
-  await step("keep is remembered, and the renamed folder's edits arrive", async () => {
+  await step("keep is remembered for a renamed folder", async () => {
     await cli("up --mount-data db:/data=keep");
     write(`${dir}/shop/rows/2`, "edit");
     await cli("up");
-    assert.deepEqual([sourcesOf("shop"), read("shop.data", "2")], ["shop.data", "edit"]);
+    assert.deepEqual([sourcesOf("shop"), read("shop.data", "sub/1")], ["shop.data", "row"]);
     assert.match(
       await cli("run -v other:/data db true", { code: 125 }),
       /would get the volume other instead/,
@@ -147,79 +157,64 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     define("shop", "./rows/sub:/sub");
     assert.match(
       await cli("up", refused),
-      /mounts \.\/rows\/sub, whose current data is in the volume shop\.data/,
+      /db:\/sub has its data in the volume shop\.data\/sub/,
     );
   });
 
-  await step("no other workload gets the original, and one around it is told", async () => {
-    Deno.symlinkSync(`${dir}/shop/rows`, `${dir}/link`);
-    const owner = /current data is in the volume shop\.data of the application "shop"/;
-    for (const path of ["shop/rows", "shop/rows/sub", "link/sub"]) {
-      assert.match(await cli(`spawn -v ${dir}/${path}:/in db:1`, refused), owner);
-    }
-    assert.match(await cli(`spawn --schedule @daily -v ${dir}/link:/in db:1`, refused), owner);
-    assert.match(
-      await cli(`spawn --schedule @yearly -v ${dir}/shop:/in db:1`),
-      /^warning: .*shop has outdated files/m,
-    );
-    for (const mount of [`${dir}/link:/in`, "../shop/rows:/in", "../shop/rows/sub:/in:ro"]) {
-      define("blog", mount);
-      assert.match(await cli("up --yes", { ...refused, project: "blog" }), owner);
-    }
+  await step("a read-only path is replaced whole, and not by an emptied one", async () => {
+    const site = { project: "site" };
+    const sent = () =>
+      node.running.cluster.core.replicas("site").map(({ workload }) => workload.sourceRequest!)
+        .sort((a, b) => parseInt(b.replica!.revision) - parseInt(a.replica!.revision))[0].files[0].record;
+    define("site", "./media:/media:ro");
+    await cli("up", site);
+    write(`${dir}/site/media/1`, "photo");
+    await cli("up", site);
+    const photos = sent();
+    Deno.removeSync(`${dir}/site/media`, { recursive: true });
+    assert.match(await cli("up --yes", { ...site, ...refused }), /sent files in \.\/media/);
+    write(`${dir}/site/media/.gitkeep`, "");
+    assert.match(await cli("up --yes", { ...site, ...refused }), /--mount-data db:\/media=switch/);
+    for (const line of ["up --mount-data db:/media=switch", "up"]) await cli(line, site);
+    assert.notEqual(sent(), photos);
+    await cli("rollback", site);
+    assert.equal(sent(), photos);
+    assert.match(await cli("up", { ...site, ...refused }), /sent files in \.\/media/);
+    await cli("down", site);
   });
 
-  await step({
-    name: "a project whose own folder is renamed does not start on the original",
-    ignore: !Deno.statSync(dir).birthtime?.getTime(),
-    async fn() {
-      define("shop", "./rows:/data");
-      Deno.renameSync(`${dir}/shop`, `${dir}/store`);
-      assert.match(await cli("up", { ...refused, project: "store" }), /shop\.data .* add -p shop,/);
-      await cli("up -p shop --mount-data db:/data=keep", { project: "store" });
-      assert.equal(sourcesOf("shop"), "shop.data");
-      Deno.renameSync(`${dir}/store`, `${dir}/shop`);
-      define("draft", "./never/created:/data");
-      for (const line of ["up", "down"]) await cli(line, { project: "draft" });
-      Deno.renameSync(`${dir}/draft`, `${dir}/final`);
-      assert.match(await cli("up", { ...refused, project: "final" }), /add -p draft,/);
+  await step(
+    "a change of the kind of deploy needs a choice, and a change of real paths does not",
+    async () => {
+      const home = { project: "kind", isAtHome: true };
+      const choice = "--mount-data db:/db=switch";
+      define("kind", "./db:/db");
+      write(`${dir}/kind/db/1`, "row");
+      for (const line of ["up", "up --mount-data db:/db=keep"]) await cli(line, { project: "kind" });
+      assert.match(await cli("up --yes", { ...home, ...refused }), /hypercore volume export kind\.db \| tar/);
+      await cli(`up ${choice}`, home);
+      await cli("rollback kind 1", { ...home, ...refused });
+      define("kind", "./db2:/db");
+      await cli("up", home);
+      assert.equal(sourcesOf("kind"), `${dir}/kind/db2`);
+      write(`${dir}/kind/db2/1`, "later");
+      for (const line of ["up --no-in-place --yes", `up --no-in-place ${choice}`]) {
+        assert.match(
+          await cli(line, { ...home, ...refused }),
+          /to take the data along, .*"hypercore down kind"/,
+        );
+      }
+      for (const line of ["down kind", `up --no-in-place ${choice}`]) await cli(line, home);
+      for (const line of ["up", "down"]) await cli(line, { project: "kind" });
+      assert.equal(read("kind.db2", "1"), "later");
     },
-  });
-
-  await step("a token with a scope learns no other owner, and blocks no path", async () => {
-    const [token] = (await cli("token create ci --role operate --scope blog --image db")).split("\n");
-    const ci = { project: "blog", token }, text = await cli("up --yes", { ...ci, ...refused });
-    assert.match(text, /is in a volume of another application;/);
-    assert.doesNotMatch(text, /shop\.data|"shop"/);
-    write(`${dir}/blog/own/1`, "post");
-    define("blog", "../shop/rows/sub:/in:ro", "./own:/own");
-    await cli("up --yes --mount-data db:/in=switch", ci);
-    await cli("up --yes", ci);
-    assert.match(
-      await cli(`spawn --schedule @yearly -v ${dir}/blog/own:/in db:1`),
-      /^warning: .*has outdated files/m,
-    );
-  });
-
-  await step("a folder that another workload mounts is converted only by choice", async () => {
-    write(`${dir}/films/media/1`, "film");
-    define("player", `${dir}/films/media:/media:ro`);
-    await cli("up --yes", { project: "player" });
-    define("films", "./media:/media");
-    assert.match(
-      await cli("up", { ...refused, project: "films" }),
-      /player\/db mounts .*media from its node/,
-    );
-    await cli("up --mount-data db:/media=switch", { project: "films" });
-    await cli("restart", { project: "player" });
-    await cli("scale player/db=2");
-    assert.match(await cli("up --yes", { ...refused, project: "player" }), /the application "films"/);
-  });
+  );
 
   await step("a single file is guarded only once a service has written it", async () => {
     const web = { project: "web" };
     /** Does what the start of a real container does, and then what its service writes. */
     const seed = (name: string, text: string) => {
-      const data = `${node.dataDir}/volumes/web.db--files/data/${name}`;
+      const data = `${node.dataDir}/volumes/web.${name}/data`;
       write(`${data}/${name}`, text);
       const file = { data: Deno.readFileSync(`${dir}/web/${name}`), uid: 0, gid: 0, mode: 0o644 };
       Deno.symlinkSync(markOf(file), `${data}/${markName(name)}`);
@@ -229,6 +224,14 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     await cli("up", web);
     seed("conf", "deployed");
     seed("rows", "written");
+    write(`${dir}/web/conf`, "edited");
+    await cli("up", web);
+    write(`${dir}/web/rows`, "edited");
+    assert.match(
+      await cli("up --yes", { ...web, ...refused }),
+      /\.\/rows has changed, and a service has written/,
+    );
+    write(`${dir}/web/rows`, "written");
     define("web", "./conf:/conf", "./rows:/rows:ro");
     assert.match(await cli("up", { ...web, ...refused }), /db:\/rows has its data in/);
     define("web", "./conf:/conf:ro", "./rows:/rows");
@@ -266,7 +269,7 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     for (const line of ["up", "up renew"]) await cli(line, tls);
     assert.match(
       await cli("up", { ...tls, ...refused }),
-      /add --mount-data web:\/live=keep to use that data/,
+      /add --mount-data web:\/live=keep to go on/,
     );
     for (const line of ["up --mount-data web:/live=keep", "up"]) await cli(line, tls);
     const mounts = node.running.cluster.core.replicas("tls").flatMap(({ workload }) =>
@@ -276,22 +279,10 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     await cli("down", tls);
   });
 
-  await step("files that a checkout lacks stay in a folder that has lost its writer", async () => {
-    const album = { project: "album" };
-    write(`${dir}/album/photos/large`, "x".repeat(MAX_CONTENT_BYTES + 1));
-    write(`${dir}/album/photos/1`, "photo");
-    define("album", "./photos:/photos");
-    await cli("up", album);
-    Deno.removeSync(`${dir}/album/photos/1`);
-    define("album", "./photos:/photos:ro");
-    for (const line of ["up", "down"]) await cli(line, album);
-    assert.equal(read("album.photos", "1"), "photo");
-  });
-
   await step("the guard ends with the volume", async () => {
     await cli("down");
     await cli("volume remove shop.data");
-    define("shop", `${dir}/shop/rows:/data`);
+    define("shop", "b:/data");
     await cli("up --yes");
   });
 
@@ -330,6 +321,5 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     await deployWith("moved", { sources, volume: "moved_a" }).finally(die);
     define("moved", "b:/a");
     assert.match(await cli("up", { ...refused, project: "moved" }), /in the volume moved_a \(from Docker\)/);
-    assert.match(await cli("spawn -v /origin/moved_a:/in db:1", refused), /the application "moved"/);
   });
 });

@@ -80,7 +80,6 @@ import { updatedImages, withPresentImages } from "./core/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
-import { withLiveFolders } from "./origins/live_folders.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
@@ -339,7 +338,6 @@ export class AppChanges {
   ): Promise<Change> {
     const action = `roll back "${name}"`;
     let before: Current | undefined;
-    let notes: string[] = [];
     const change = await this.#change(name, { action, ...options }, (current) => {
       before = required(current, name);
       const earlier = this.#earlier(before, { name, number, action });
@@ -348,16 +346,13 @@ export class AppChanges {
       const { choices = [] } = options;
       const problem = choiceProblem(choices, services);
       if (problem !== undefined) throw refusal(action, "invalid", problem);
-      const kept = withLiveFolders(services, { ...this.#options, present: servicesOf(current!), choices });
-      notes = kept.notes;
       return {
-        services: kept.services,
+        services,
         sources: create(MountSourcesSchema, { choices }),
         project: earlier.project,
         cause: `rollback to ${earlier.number}`,
       };
     });
-    change.plan.notes.push(...notes);
     if (!isNoChange(change.plan.changes)) return change;
     const { key, rollout } = before!;
     const reason = `revision ${numberOf(rollout?.serving ?? "")} is already running with these settings`;

@@ -16,8 +16,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
-import { guardsWith, withImpliedOrigins } from "./origins/present_data.ts";
-import { partsWith } from "./origins/layout.ts";
+import { guardsWith } from "./origins/present_data.ts";
 
 export interface AppFoldersOptions {
   store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision">;
@@ -43,7 +42,7 @@ export class AppFolders {
     const services = store.releases(application).map(({ service }) => withFolderVolumes(service!, volumes))
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
-    if (used.length + volumes.length + stored.origins.length === 0) return stored;
+    if (used.length + volumes.length + stored.origins.length + stored.mounts.length === 0) return stored;
     // Those of a global service end with the id of their node.
     const existing = new Set(
       volumeRecords.holders().flatMap(({ name }) => [name, name.replace(/\.[0-9a-f]{8}$/, "")]),
@@ -57,18 +56,15 @@ export class AppFolders {
           ? volumes.some((each) => each.volume === volume)
           : existing.has(volume) || used.includes(volume))
       );
-    const implied = withImpliedOrigins({ origins: kept, volumes }, { application, services });
     // The record of a new volume may still be on its way.
     const served = volumesOf(
       store.revision(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
     );
-    const mounts = guardsWith(services, { mounts: stored.mounts, origins: implied }).filter(({ volume }) =>
+    const mounts = guardsWith(services, { ...stored, application, origins: kept }).filter(({ volume }) =>
       (existing.has(volume) || served.includes(volume)) &&
-      implied.some((each) => each.volume === volume && !each.isIncomplete)
+      !kept.some((each) => each.volume === volume && each.isIncomplete)
     );
-    const parts = partsWith(stored, { application, services })
-      .filter(({ volume }) => existing.has(volume) || used.includes(volume));
-    return { ...stored, origins: implied, mounts, parts };
+    return { ...stored, origins: kept, mounts };
   }
 
   /** Returns the stored record without the covered folders whose volumes were removed. */
@@ -101,6 +97,22 @@ export class AppFolders {
       throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
     }
     return create(AppFoldersSchema, { ...before, excluded: given.excluded, volumes });
+  }
+}
+
+/** Throws `precondition` if one of these volumes is an incomplete copy of any application but `own`. */
+export function requireCompleteVolumes(
+  volumes: readonly string[],
+  { own, ...options }: AppFoldersOptions & { store: Pick<AppStore, "allFolders">; own?: string },
+): void {
+  const find = ({ origins }: Folders) =>
+    origins.find(({ volume, isIncomplete }) => isIncomplete && volumes.includes(volume));
+  for (const [application, stored] of volumes.length > 0 ? options.store.allFolders() : []) {
+    const found = application !== own && find(stored) && find(new AppFolders(options).of(application));
+    if (!found) continue;
+    const reason =
+      "the deployment that fills it has not finished; repeat that deployment if it was interrupted";
+    throw refusal(`mount volume "${found.volume}"`, "precondition", reason);
   }
 }
 

@@ -81,7 +81,6 @@ import { inspectOwnFile } from "./origins/filled_files.ts";
 import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
-import type { PathGuard } from "./origins/path_guard.ts";
 import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
@@ -102,7 +101,6 @@ export interface AppsOptions extends Pick<LeftVolumesOptions, "sendUnused"> {
   settings: NodeSettings;
   identity: NodeIdentity;
   store: AppStore;
-  paths: PathGuard;
   cluster: Cluster;
   network: PeerNetwork;
   enrolled: EnrolledNodes;
@@ -192,15 +190,7 @@ export function openApps(options: AppsOptions): Apps {
     recordSync,
   });
   const garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
-  const dataGuard = new DataGuard({
-    nodeName,
-    store,
-    volumeRecords,
-    nodeId,
-    network,
-    manager,
-    paths: options.paths,
-  });
+  const dataGuard = new DataGuard({ nodeId, store, volumeRecords, network, manager });
   const changes = new AppChanges({
     nodeName,
     dataGuard,
@@ -291,7 +281,6 @@ export function openApps(options: AppsOptions): Apps {
     restarts: new Restarts({ ...rollouts, changes, suspensions, locks, appLocks, volumeRecords }),
     originCopies: new OriginCopies({
       nodeId,
-      nodeName,
       store,
       volumeRecords,
       locks,

@@ -33,7 +33,7 @@ export interface SchedulesOptions extends
   Pick<SchedulerOptions, "spawn" | "stop">,
   Pick<
     ScheduleServiceOptions,
-    "lockName" | "checkMounts" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"
+    "lockName" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"
   > {
   config: AgentConfig;
   nodeId: string;
@@ -92,7 +92,6 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
       methods: scheduleService({
         schedules,
         lockName,
-        checkMounts: options.checkMounts,
         pinIfPrivileged,
         scheduleClock,
         workloadSecrets,

@@ -24,8 +24,6 @@ export interface ScheduleServiceOptions {
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
   /** Gives a request with host privileges the present digest of its image. */
   pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
-  /** Throws if a request mounts a path whose data is in a volume now. Returns warnings. */
-  checkMounts: (request: VmSpawnRequest, signal: AbortSignal) => Promise<string[]>;
   /** Returns the current time, milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -37,11 +35,10 @@ export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<ty
 }
 
 async function createSchedule(
-  { schedules, lockName, checkMounts, pinIfPrivileged, scheduleClock, workloadSecrets, newId }:
-    ScheduleServiceOptions,
+  { schedules, lockName, pinIfPrivileged, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
   { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
   context: HandlerContext,
-): Promise<{ id: string; nextRunMs: bigint; warnings: string[] }> {
+): Promise<{ id: string; nextRunMs: bigint }> {
   const times = new CronTimes(cron, timeZone || "UTC");
   const createdAtMs = scheduleClock();
   const nextMs = times.next(createdAtMs);
@@ -58,7 +55,6 @@ async function createSchedule(
     reservedPorts: new Set(),
   });
   await workloadSecrets.check(spec.secrets, context.signal);
-  const warnings = await checkMounts(request, context.signal);
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError(
@@ -72,7 +68,7 @@ async function createSchedule(
   } finally {
     await lock?.release();
   }
-  return { id: schedule.id, nextRunMs: BigInt(nextMs), warnings };
+  return { id: schedule.id, nextRunMs: BigInt(nextMs) };
 }
 
 /** Throws `invalid` if a request has settings that a scheduled job cannot have, such as the restart policy `always`. */

@@ -11,7 +11,6 @@ Deno.test("rule 8: the number of schedules is limited, and requests that cannot 
   const service = scheduleService({
     schedules: { list: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
     lockName: () => Promise.reject(new Error("not needed without a name")),
-    checkMounts: () => Promise.resolve([]),
     pinIfPrivileged: (request) => Promise.resolve(request),
     scheduleClock: () => 0,
     workloadSecrets: { check: () => Promise.resolve() },

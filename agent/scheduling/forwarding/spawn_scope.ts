@@ -102,7 +102,7 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   rules(api.ContentFileSchema, {
     record: ({ record }, scope) => scope.requireResource("secret", record.split("/")[1] ?? ""),
-    ...all("free", "target uid gid mode isDirectory"),
+    ...all("free", "target uid gid mode isDirectory isEmpty"),
   }),
   // A job with the id of a schedule would count as one of its runs.
   rules(api.JobSchema, {

@@ -3,7 +3,6 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { PeerService, PlaceRequest } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { realPaths } from "../../../runtime/volumes/node_paths.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { Images } from "../../storage/images/images.ts";
@@ -109,7 +108,6 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       return {};
     },
     findSources: async ({ paths, application }) => ({ paths: await manager.findSources(paths, application) }),
-    resolvePaths: async ({ paths }) => ({ paths: await realPaths(paths) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
       await local.setCordoned(cordoned);

@@ -78,8 +78,8 @@ export interface PlacerOptions {
   volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "preferred">;
   apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "lock" | "add">;
-  /** Throws if a new workload mounts a path whose data is in a volume now. Returns warnings. */
-  checkMounts(request: VmSpawnRequest, signal?: AbortSignal): Promise<string[]>;
+  /** Throws if a new workload mounts a volume that a deployment has not finished filling. */
+  checkMounts(request: VmSpawnRequest): void;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
   random: Random;
@@ -151,14 +151,10 @@ export class Placer {
     else checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(requireUnbegunTtl(given)), this.#options.core);
-    const warnings = await this.#options.checkMounts(request, options.signal);
-    const warned = (response: VmSpawnResponse) => ({
-      ...response,
-      warnings: [...warnings, ...response.warnings],
-    });
+    this.#options.checkMounts(request);
     if (dryRun) {
       await uniqueness.check(spec);
-      return warned((await this.choose(request, options)).response);
+      return (await this.choose(request, options)).response;
     }
     const id = requestId === "" ? newId() : idOf(requestId);
     const locks: Lock[] = [];
@@ -174,7 +170,7 @@ export class Placer {
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
       for (const lock of locks) void lock.release(nodeId);
-      return warned(response);
+      return response;
     } catch (error) {
       await Promise.all(locks.map((lock) => lock.release()));
       throw error;

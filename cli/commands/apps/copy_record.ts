@@ -1,30 +1,23 @@
 import { create, toJson } from "@bufbuild/protobuf";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import {
-  CopyRequestSchema,
-  type VolumeOrigin,
-  VolumeOriginSchema,
-} from "../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { CopyRequestSchema, type VolumeOrigin } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { VolumeSeed } from "../../compose/types.ts";
 import { formatLines } from "../../output/mod.ts";
 import type { Deployment, DeployTask } from "./deployment.ts";
-import { sourceOf } from "./folders/local_folder.ts";
-import { locationOf } from "./mount_sources.ts";
+import { type FilledPath, originOf } from "./mounts/filled.ts";
 
 /**
  * Returns the task that tells the cluster which volumes are about to be filled, so that none is used if the command dies; none if there are
  * none. It must be planned after the tasks that copy, and come before them.
  */
-export async function planCopyRecord(
-  seeds: readonly VolumeSeed[],
+export function planCopyRecord(
+  unfilled: readonly FilledPath[],
   deployment: Deployment,
-): Promise<DeployTask[]> {
+): DeployTask[] {
   const { project, options, api, action, io } = deployment;
   const sources = project.application.sources!;
   const incomplete = incompleteCopies(deployment);
-  sources.copies.push(...await newFolders(seeds, deployment));
+  sources.copies.push(...unfilled.map(originOf));
   sources.abandonsMove = options.fromDocker !== undefined && incomplete.some(({ kind }) => kind === "docker");
   if (sources.copies.length === 0 && !sources.abandonsMove) return [];
   const deleted = incomplete.filter(({ volume, kind }) =>
@@ -73,20 +66,4 @@ export function incompleteCopies({ known }: Pick<Deployment, "known">): VolumeOr
 /** Reports whether a volume is one of the {@linkcode incompleteCopies}. */
 export function isIncomplete(name: string, deployment: Pick<Deployment, "known">): boolean {
   return incompleteCopies(deployment).some(({ volume }) => volume === name);
-}
-
-async function newFolders(seeds: readonly VolumeSeed[], deployment: Deployment): Promise<VolumeOrigin[]> {
-  if (seeds.length === 0) return [];
-  const { project, api } = deployment;
-  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure("Cannot list the volumes"));
-  return seeds.filter(({ volume }) =>
-    isIncomplete(volume, deployment) || !volumes.some(({ name, node }) => name === volume && node !== "")
-  ).map((seed) =>
-    create(VolumeOriginSchema, {
-      volume: seed.volume,
-      subpath: seed.subpath,
-      kind: "project",
-      locations: [locationOf(sourceOf(seed), project)],
-    })
-  );
 }

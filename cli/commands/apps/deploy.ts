@@ -1,6 +1,5 @@
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { outdatedProblem } from "../../../agent/scheduling/apps/origins/mount_rules.ts";
-import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -37,7 +36,7 @@ import { takeFirstBackup, volumesToBackUp } from "./first_backup.ts";
 import { httpsOffer } from "./https_offer.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
-import { checkChoices } from "./mount_sources.ts";
+import { checkChoices } from "./mounts/kept.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/real_paths.ts";
@@ -60,6 +59,8 @@ import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
 import { projectForUp } from "./up.ts";
 import { showProgress } from "../../client/operations.ts";
+import { fillPaths } from "./mounts/filled.ts";
+import { sendImage } from "./mounts/sent_image.ts";
 
 /**
  * Runs `hypercore deploy [SERVICE…]` and `up`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
@@ -242,7 +243,6 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned>
   const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
   await confirmReverts(deployment);
   await confirmGrants(consent, deployment);
-  const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
   const tasks: DeployTask[] = [
@@ -255,7 +255,7 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned>
       accept: () => checkLinks().then(() => consent.remember(io)),
       prepare: checkLinks,
     },
-    ...await planCopyRecord(seeds, deployment),
+    ...planCopyRecord(mounts.unfilled, deployment),
     { paragraph: pathsParagraph(paths, project), json: paths.length > 0 ? { paths } : {} },
     { paragraph: cover.paragraph },
     { paragraph: mounts.sharing },
@@ -316,25 +316,20 @@ async function fillVolumes(all: readonly Checked[]): Promise<void> {
   await stopDocker(moves, interrupt);
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
-  for (const preparation of all) {
-    const { seeds } = neededBy(preparation.services, preparation.project);
-    if (seeds.length === 0) continue;
-    const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders(seeds, { ...preparation, interrupt });
-  }
+  for (const each of all) await fillPaths(each.mounts.unfilled, { ...each, interrupt });
 }
 
 /** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
 async function checkAndBuild(deployment: Planned, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
   const { project, tasks, mounts, cover, move, services, options, isDryRun, notes } = deployment;
-  const { seeds, builds } = neededBy(services, project);
+  const builds = buildsOf(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
   const folders = [...cover.folders, ...move ? volumeFolders(move) : []];
-  const changesData = seeds.length + builds.length > 0 || move !== undefined ||
+  const changesData = mounts.images.length + builds.length > 0 || move !== undefined ||
     mounts.missing.length + mounts.allowances.length > 0 || tasks.some(({ record }) => record);
   if (folders.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("./prepare.ts");
@@ -352,6 +347,7 @@ async function checkAndBuild(deployment: Planned, { interrupt, room }: { interru
   await requireRoom(transfers, { ...deployment, room, interrupt });
   if (isDryRun) return [];
   if (builds.length > 0) await build(builds, preparation);
+  for (const image of mounts.images) await sendImage(image, preparation);
   if (cover.stoppedServices.length > 0) await validate(preparation, { onlyConverts: true });
   return [{ ...preparation, volumeNodes, transfers }];
 }
@@ -417,15 +413,11 @@ export function selectServices({ name, services }: Application, given: readonly 
   });
 }
 
-/** Returns the images to build and the volumes to fill for these services; all without names. */
-export function neededBy(
+/** Returns the images to build for these services; all without names. */
+export function buildsOf(
   names: readonly string[],
   project: ComposeApplication,
-): Pick<ComposeApplication, "seeds" | "builds"> {
+): ComposeApplication["builds"] {
   const templates = selectServices(project.application, names).map(({ template }) => template!);
-  const isMounted = (part: VolumePart) => templates.some((each) => mountsPart(each, part));
-  return {
-    seeds: project.seeds.filter(isMounted),
-    builds: project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image)),
-  };
+  return project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image));
 }

@@ -1,6 +1,6 @@
 import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
-import type { ComposeApplication, ImageBuild } from "../../compose/types.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import type { ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { isOwnVariable } from "../../options/settings.ts";
@@ -8,11 +8,13 @@ import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
 import type { DeployFields } from "./deployment.ts";
-import { type FolderOptions, sendFolders } from "./folders/mod.ts";
 import type { NotePrinter } from "./notes.ts";
+import type { Interrupt } from "../../interrupt.ts";
 
 /** Parameters for preparing an application's rollout. */
-export interface Preparation extends FolderOptions, DeployFields {
+export interface Preparation extends DeployFields {
+  api: Api;
+  interrupt: Interrupt;
   action: string;
   application: Application;
   /** Names of the services that are deployed; none for all. */
@@ -22,23 +24,6 @@ export interface Preparation extends FolderOptions, DeployFields {
   pendingPaths?: string[];
   notes: NotePrinter;
   io: Io;
-}
-
-/** Validates the application with a dry run on the agent, then builds images and sends folders. */
-export async function prepare(
-  { seeds, builds }: Pick<
-    ComposeApplication,
-    "seeds" | "builds"
-  >,
-  preparation: Preparation,
-): Promise<void> {
-  const volumeNodes = preparation.isDryRun || seeds.length + builds.length === 0
-    ? {}
-    : await validate(preparation);
-  if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
-  if (seeds.length > 0) {
-    await sendFolders(seeds, { ...preparation, volumeNodes });
-  }
 }
 
 /** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. See `DeployRequest.only_converts`. */

@@ -8,11 +8,12 @@ import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
 import type { DeployOptions } from "./deployment.ts";
-import { sourceOf } from "./folders/local_folder.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { belongsToNode } from "../../../agent/spec/system_paths.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask, type Paragraph } from "./question.ts";
+import { planMountsOffline } from "./mounts/mod.ts";
+import type { CopyPlan } from "./mounts/copies.ts";
 
 /**
  * Runs `hypercore deploy --print-request`: prints a project as the JSON of a `DeployRequest`, and calls no agent. Throws
@@ -24,8 +25,9 @@ export async function printRequest(
   io: Io,
 ): Promise<number> {
   const action = `Cannot print "${project.application.name}" as a request`;
+  const plan = await planMountsOffline(project, action);
   const json = requestJson(project.application, options);
-  const obstacles = obstaclesOf(project, options);
+  const obstacles = obstaclesOf(project, { ...options, plan });
   if (Buffer.byteLength(json) > MAX_MESSAGE_BYTES) {
     obstacles.push(`it has more than ${MAX_MESSAGE_BYTES} bytes as JSON (put its files into an image)`);
   }
@@ -65,15 +67,14 @@ function requestJson(
 
 /** Returns what only the client can do for a project, each with a way out. */
 function obstaclesOf(
-  { application, builds, seeds, keptFiles }: ComposeApplication,
-  { build }: DeployOptions,
+  { application, builds }: ComposeApplication,
+  { build, plan }: DeployOptions & { plan: CopyPlan },
 ): string[] {
   const built = application.services.filter(({ template }) =>
     build !== false && builds.some(({ image }) => image === template!.imageRef)
   );
   const paths = new Set([
-    ...seeds.map(sourceOf),
-    ...keptFiles.map(({ path }) => path),
+    ...plan.mounts.filter(({ mount }) => mount !== undefined).map(({ path }) => path),
     ...bindsOf(application.services).map(({ path }) => path).filter((path) => !belongsToNode(path)),
   ]);
   return [

@@ -4,7 +4,6 @@ import type { Io } from "../../io.ts";
 import { requireFilesHere } from "../away_folder.ts";
 import { composeInput } from "../project.ts";
 import type { DeployOptions } from "./deployment.ts";
-import { isRootOnNode } from "./mounts/root.ts";
 
 /** Reads the Compose files that the options select. */
 export async function readProject(
@@ -13,9 +12,8 @@ export async function readProject(
 ): Promise<ComposeApplication> {
   const input = composeInput(options, io);
   await requireFilesHere(input, { options, io });
-  return await readApplication({
+  return readApplication({
     ...input,
     services: options.activeServices ?? options.services,
-    hasRealPaths: !options.printRequest && options.inPlace !== false && isRootOnNode({ options, io }),
   });
 }

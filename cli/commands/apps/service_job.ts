@@ -10,16 +10,16 @@ import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { untilInterrupted } from "../../interrupt.ts";
+import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { Consent } from "./consent.ts";
-import { deployProject, neededBy, selectServices } from "./deploy.ts";
+import { buildsOf, deployProject, selectServices } from "./deploy.ts";
 import { readProject } from "./read_project.ts";
 import type { DeployOptions, Mounting } from "./deployment.ts";
-import { checkChoices } from "./mount_sources.ts";
+import { checkChoices } from "./mounts/kept.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { planHome } from "./mounts/home.ts";
@@ -33,8 +33,10 @@ import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/real_paths.ts";
 import { ask } from "./question.ts";
 import { NotePrinter } from "./notes.ts";
-import { prepare } from "./prepare.ts";
+import { build, validate } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
+import { fillPaths, originOf, planFilling } from "./mounts/filled.ts";
+import { sendImage } from "./mounts/sent_image.ts";
 
 /**
  * Starts the job of `hypercore run SERVICE` as the project's files describe it now, after the services that it depends on. `flags` has
@@ -86,21 +88,7 @@ export async function startServiceJob(
   await createPaths(mounts.missing, mounting);
   using interrupt = untilInterrupted(io);
   consent.checkLinks(action);
-  const needed = neededBy([name], project);
-  if (Object.values(needed).some(({ length }) => length > 0)) {
-    const notes = new NotePrinter({ io, isVerbose: options.verbose });
-    await prepare(needed, {
-      isDryRun: false,
-      api,
-      action,
-      application,
-      services: [name],
-      interrupt,
-      notes,
-      io,
-    });
-    await notes.summarize();
-  }
+  await prepareJob(mounts, { ...mounting, interrupt });
   const [service] = selectServices(application, [name]);
   const services = [{ ...service, pullPolicy: options.pull ?? service.pullPolicy }];
   const sources = application.sources!;
@@ -115,6 +103,21 @@ export async function startServiceJob(
     .catch(api.failure(action, interrupt));
   await io.err(formatLines(job.warnings.map((text) => `warning: ${text}`)));
   return job;
+}
+
+/** Builds and sends the images of a job, and fills the volumes that {@linkcode provide} has not. */
+async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interrupt }): Promise<void> {
+  const { project, project: { application }, services, options, io } = job;
+  const builds = buildsOf(services, project);
+  if (builds.length + mounts.images.length + mounts.unfilled.length === 0) return;
+  const unfilled = await planFilling(mounts.unfilled, { ...job, known: await knownFolders(project, job) });
+  application.sources!.copies = unfilled.map(originOf);
+  const preparation = { ...job, application, notes: new NotePrinter({ io, isVerbose: options.verbose }) };
+  const volumeNodes = await validate(preparation);
+  if (builds.length > 0) await build(builds, preparation);
+  for (const image of mounts.images) await sendImage(image, job);
+  await fillPaths(unfilled, { ...preparation, volumeNodes });
+  await preparation.notes.summarize();
 }
 
 /** Returns a copy of a project in which a service has the settings of flags. At home, their paths are this machine's, like the project's. */
@@ -134,7 +137,7 @@ function withJob(
       target: mount.target,
       path,
       isReadOnly: mount.readOnly,
-      ownVolume: "",
+      label: path,
     })),
   ];
   return { ...project, application, localMounts };

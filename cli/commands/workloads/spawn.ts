@@ -11,7 +11,7 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatLines, printable } from "../../output/mod.ts";
+import { printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../policy/policy_file.ts";
@@ -93,13 +93,12 @@ async function schedule(
   },
 ): Promise<number> {
   const message = { cron, timeZone: options.timeZone, request: create(VmSpawnRequestSchema, request) };
-  const { id, nextRunMs, warnings } = await api.client(ScheduleService).create(message, {
+  const { id, nextRunMs } = await api.client(ScheduleService).create(message, {
     timeoutMs: CALL_TIMEOUT_MS,
   })
     .catch((error) => {
       throw apiError(`Cannot schedule "${request.imageRef}"`, api, error);
     });
-  await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
   const nextRunAt = new Date(Number(nextRunMs)).toISOString();
   await io.out(options.json ? `${JSON.stringify({ id, nextRunAt })}\n` : `${id}\n`);
   return exitCode.ok;

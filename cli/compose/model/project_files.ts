@@ -22,7 +22,7 @@ export interface ProjectFiles {
 
 /** Finds the Compose files, and reads the variable files. */
 export function findProjectFiles(
-  { files, envFiles, environment, projectDirectory, cwd, plannedInPlace = [] }: ComposeInput,
+  { files, envFiles, environment, projectDirectory, cwd }: ComposeInput,
 ): ProjectFiles {
   if (projectDirectory && !statOf(projectDirectory)?.isDirectory) {
     throw new UsageError(`--project-directory: there is no folder "${printable(projectDirectory)}"`);
@@ -43,7 +43,7 @@ export function findProjectFiles(
   const chosen = listedByUser ?? found;
   const reaches = new Reaches(folderOf(chosen), {
     home: environment.HOME || undefined,
-    inPlace: [...foldersInPlace(), ...plannedInPlace],
+    inPlace: foldersInPlace(),
   });
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);

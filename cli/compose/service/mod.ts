@@ -48,7 +48,7 @@ export const SERVICE_KEYS: KeyReaders = {
 const DOCKER_GRACE_MS = 10_000;
 
 /** Converts a service of the Compose files. Throws an error with the position of the first invalid key. */
-export async function readService(key: string, { section, project }: { section: Value; project: Project }) {
+export function readService(key: string, { section, project }: { section: Value; project: Project }) {
   const name = parseServiceName(key, section);
   const template = create(VmSpawnRequestSchema, { stopGraceMs: DOCKER_GRACE_MS, exceedsDefaults: true });
   const service = create(ServiceSchema, { name, template });
@@ -57,9 +57,9 @@ export async function readService(key: string, { section, project }: { section: 
     if (entryKey.startsWith("x-") || isNull(value)) continue;
     const read = Object.hasOwn(SERVICE_KEYS, entryKey) ? SERVICE_KEYS[entryKey] : undefined;
     if (read === undefined) throw invalid(value, "there is no such key in Compose");
-    await read(value, draft);
+    read(value, draft);
   }
-  await inheritVolumes(draft, parseServiceName);
+  inheritVolumes(draft, parseServiceName);
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);

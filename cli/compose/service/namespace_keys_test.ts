@@ -33,7 +33,10 @@ services:
 
 Deno.test("a global service cannot write to a folder of the project", async () => {
   const compose = "services: {agent: {image: x, volumes: [./conf:/conf], deploy: {mode: global}}}";
-  assert.match(await errorOf({ "compose.yaml": compose, "conf/a": "a" }), /a global service gets only small/);
+  assert.match(
+    await errorOf({ "compose.yaml": compose, "conf/a": "a" }),
+    /a global service gets only files that/,
+  );
 });
 
 Deno.test("a note says how services reach the ports of their node", async () => {

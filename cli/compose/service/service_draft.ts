@@ -4,7 +4,7 @@ import type { Contents } from "../contents.ts";
 import type { Notes } from "../notes.ts";
 import { invalid, type Mapping, type Value } from "../value.ts";
 import type { Reaches } from "../reaches.ts";
-import type { KeptFile, LocalMount, VolumeSeed } from "../types.ts";
+import type { LocalMount } from "../types.ts";
 import type { Variables } from "../model/variables.ts";
 
 /** State that the readers share while they convert the services of an application. */
@@ -18,10 +18,7 @@ export interface Project {
   reaches: Reaches;
   notes: Notes;
   contents: Contents;
-  hasRealPaths: boolean;
   localMounts: LocalMount[];
-  seeds: Map<string, VolumeSeed>;
-  keptFiles: Map<string, KeptFile>;
 }
 
 /** Partially built service, filled in while its section of the Compose file is read. */
@@ -39,7 +36,7 @@ export interface ServiceDraft {
  * empty.
  */
 export type KeyReaders = Readonly<
-  Record<string, (value: Value, draft: ServiceDraft) => void | Promise<void>>
+  Record<string, (value: Value, draft: ServiceDraft) => void>
 >;
 
 /**

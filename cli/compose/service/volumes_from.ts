@@ -11,10 +11,10 @@ type Inherited = Map<string, { entry: VolumeEntry; owner: string }>;
  * Adds the mounts of the services in `volumes_from`, except tmpfs and where the service has its own. `nameOf` converts the key of a
  * service to its name. Call it after all other keys are read.
  */
-export async function inheritVolumes(
+export function inheritVolumes(
   draft: ServiceDraft,
   nameOf: (key: string, section: Value) => string,
-): Promise<void> {
+): void {
   const { project, section, template } = draft;
   const value = entryOf(section, "volumes_from");
   if (value === undefined) return;
@@ -54,7 +54,7 @@ export async function inheritVolumes(
     );
   const own = new Set([...template.mounts, ...template.files].map(({ target }) => target));
   for (const [target, { entry, owner }] of inheritedBy(section)) {
-    if (!own.has(target)) await mountEntry(entry, { draft, owner });
+    if (!own.has(target)) mountEntry(entry, { draft, owner });
   }
   project.notes.warning(
     value,

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../support/live_agent.ts";
+import { MAX_CONTENT_BYTES } from "../../../cli/compose/limits.ts";
+import { invocation } from "../support/deno_args.ts";
 
-/** Runs the everyday commands of Compose on a project of its own. `image` has BusyBox. */
+/** Runs the everyday commands of Compose on a project of its own, which is deployed with copies. `image` has BusyBox. */
 export async function projectSteps(
   t: Deno.TestContext,
   { agent, image }: { agent: LiveAgent; image: string },
@@ -10,10 +12,13 @@ export async function projectSteps(
   const folder = `${agent.dir}/diary`;
   await Deno.mkdir(`${folder}/uploads`, { recursive: true });
   await Deno.writeTextFile(`${folder}/app.db`, "");
+  const large = "x".repeat(MAX_CONTENT_BYTES);
+  await Deno.mkdir(`${folder}/site`);
+  await Deno.writeTextFile(`${folder}/site/first`, large, { mode: 0o600 });
   const db = {
     image,
     command: ["sh", "-c", "trap 'echo reloaded' HUP; httpd -p 80 -h /data; while :; do sleep 0.2; done"],
-    volumes: ["data:/data", "./note:/note:ro", "./app.db:/app.db", "./uploads:/uploads"],
+    volumes: ["data:/data", "./note:/note:ro", "./app.db:/app.db", "./uploads:/uploads", "./site:/site:ro"],
     stop_grace_period: "0s",
     restart: "always",
   };
@@ -32,6 +37,8 @@ export async function projectSteps(
   const ok = (...args: string[]) => agent.ok(...file, ...args);
 
   await t.step("run has the present settings, the network and the volumes of a service", async () => {
+    await Deno.writeTextFile(`${folder}/note`, "first");
+    await ok("up", "--no-in-place");
     for (const note of ["first", "second"]) {
       await Deno.writeTextFile(`${folder}/note`, note);
       const script = "echo $A $B $(cat /note) >/data/row; wget -qO- 127.0.0.1/row; exit 3";
@@ -49,12 +56,9 @@ export async function projectSteps(
     await ok("stop");
     assert.match((await agent.cli([...file, "exec", "db", "true"])).err, /it is stopped/);
     assert.match((await agent.cli(["check", "diary"])).out, /db loses data/);
-    const started = await agent.cli([...file, "start"]);
-    assert.equal(started.code, 0, started.err);
-    assert.match(started.err, /your edit of file \/note is not applied/);
+    await ok("start");
     assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
   });
-  // The cells of tests/cluster/habits that need real containers.
   const written = ["/data/rows", "/uploads/rows", "/app.db"];
   await t.step("cp writes into each kind of mount, or is refused", async () => {
     for (const path of written) {
@@ -68,6 +72,7 @@ export async function projectSteps(
     await Deno.chown(`${folder}/app.db`, 1000, 1000);
   });
   await t.step("the log of a service has the lines from before an update", async () => {
+    await Deno.rename(`${folder}/site/first`, `${folder}/site/second`);
     await ok("up", "-d");
     assert.equal(await ok("exec", "db", "sh", "-c", "test -e /kept || echo replaced"), "replaced\n");
     await ok("kill", "-s", "HUP", "db");
@@ -76,16 +81,34 @@ export async function projectSteps(
       async () => await ok("logs", "--since", "12h", "db") === "reloaded\nreloaded\n",
     );
   });
-  await t.step("writes after cp outlast another user's update, until --overwrite", async () => {
+  await t.step("a large read-only folder is replaced whole, and is back after a rollback", async () => {
+    const site = () => ok("exec", "db", "sh", "-c", "! touch /site/new 2>/dev/null && wc -c /site/*");
+    assert.equal(await site(), `${large.length} /site/second\n`);
+    await ok("rollback");
+    assert.equal(await site(), `${large.length} /site/first\n`);
+  });
+  await t.step("writes outlast updates, and reach real paths as the refusal advises", async () => {
+    const { err } = await agent.cli([...file, "up", "--in-place", "--yes"]);
+    await ok("down");
+    for (const [, volume, tar] of err.matchAll(/"hypercore volume export (\S+) \| (tar .*?) NEW_FOLDER"/g)) {
+      const target = volume === "diary.uploads" ? `${folder}/uploads` : folder;
+      const [program, args] = invocation(["volume", "export", volume]);
+      const pipeline = agent.host.spawn("sh", ["-c", `"$@" | ${tar} "$0"`, target, program, ...args], {
+        env: agent.cliEnv(),
+      });
+      assert.equal((await pipeline.status).code, 0);
+    }
+    await ok(
+      "up",
+      "--in-place",
+      ...err.match(/--mount-data \S+=switch/g)!.flatMap((flag) => flag.split(" ")),
+    );
     assert.equal(await ok("exec", "db", "cat", ...written), "second+\n".repeat(3));
-    await Deno.writeTextFile(`${folder}/uploads/rows`, "edited");
-    await ok("up", "--yes", "--overwrite", `${folder}/uploads`);
-    assert.equal(await ok("exec", "db", "cat", "/uploads/rows", "/app.db"), "editedsecond+\n");
   });
   await t.step("down -v leaves no replica, job, volume or log, and down can be repeated", async () => {
     await ok("down", "-v", "-t", "0", "--remove-orphans");
     // Those of the project's own paths stay, as the paths would with Docker.
-    for (const name of new Set((await agent.ok("volume", "ls")).match(/^diary\.db--files\S*/gm))) {
+    for (const name of ["diary.uploads", "diary.app__db"]) {
       await agent.ok("volume", "rm", name);
     }
     assert.doesNotMatch(await agent.ok("ps") + await agent.ok("volume", "ls"), /diary/);

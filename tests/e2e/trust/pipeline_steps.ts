@@ -4,8 +4,8 @@ import { writeTar } from "../../support/tar.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const BUILT = "hypercore.internal/site/web";
-/** The volume of the project's folders. */
-const FOLDERS = "site.web--files";
+/** The volume of the project's writable folder. */
+const DATA = "site.data";
 /** Too large to be sent with the application. */
 const LARGE = "x".repeat(1 << 20);
 
@@ -28,6 +28,7 @@ export const steps: Steps = async (test, trust) => {
     await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
   }
   await write("bin/docker", `#!/bin/sh\n[ "$1" != image ] || exec cat ${dir}/image.tar\n`);
+  await write("data/file", "rows");
   await write("large/file", LARGE);
   await write("Dockerfile", "FROM scratch\n");
   const web = {
@@ -43,16 +44,16 @@ export const steps: Steps = async (test, trust) => {
   await test.step("a scope deploys its builds and folders, and their edits", async () => {
     for (const text of ["first", "second"]) {
       await write("image.tar", ociLayoutTar([{ image: busyboxImage({ text }), name: "latest" }]));
-      for (const path of ["data/file", "conf/file"]) await write(path, `${text}\n`);
+      for (const path of ["large/edited", "conf/file"]) await write(path, `${text}\n`);
       await ci("up", "-f", `${dir}/compose.yaml`);
       const files = await ci(
         "exec",
         "site/web",
         "sh",
         "-c",
-        "cat /data/file /conf/file; wget -qO- 127.0.0.1:8080",
+        "cat /data/file /large/edited /conf/file; wget -qO- 127.0.0.1:8080",
       );
-      assert.match(files, new RegExp(`^(${text}\\s*){3}`));
+      assert.match(files, new RegExp(`^rows(${text}\\s*){3}`));
     }
   });
 
@@ -62,14 +63,17 @@ export const steps: Steps = async (test, trust) => {
     assert.match(await n1.ok("checkout", "site", again), /^missing: the build context \.$/m);
     assert.match(await n1.ok("audit"), /GetProject/);
     assert.equal(await Deno.readTextFile(`${again}/large/file`), LARGE);
-    assert.match(await n1.ok("up", "-f", `${again}/compose.yaml`, "--no-build", "--yes"), /^= web +keep/m);
+    assert.match(
+      await n1.ok("up", "-f", `${again}/compose.yaml`, "--no-build", "--no-in-place", "--yes"),
+      /^= web +keep/m,
+    );
   });
 
   await test.step("a scope reaches no volume or image of others", async () => {
     const stdin = writeTar({ log: { device: { major: 1, minor: 11 }, mode: 0o666 } });
     const imported = (name: string) => n1.cli(["volume", "import", name], { stdin, env });
     assert.equal((await n1.cli(["volume", "import", "sites.data"], { stdin })).code, 0);
-    assert.deepEqual([...new Set((await ci("volume", "list")).match(/^\S+/gm))], ["NAME", FOLDERS]);
+    assert.deepEqual([...new Set((await ci("volume", "list")).match(/^\S+/gm))], ["NAME", DATA]);
     assert.match((await imported("sites.more")).err, /Cannot use volume/);
     assert.match((await imported("site./../../escape")).err, /letters, digits/);
     assert.equal((await imported("site_files")).code, 0);
@@ -77,6 +81,13 @@ export const steps: Steps = async (test, trust) => {
     await assert.rejects(
       ci("exec", "site-job", "head", "-c1", "/files/log"),
       /Permission denied|not permitted/,
+    );
+    const foreign = `type=image,source=hypercore.internal/sites/files.${"0".repeat(12)}@sha256:${
+      "0".repeat(64)
+    }`;
+    await assert.rejects(
+      ci("spawn", "--name", "site-job", "--image", BUILT, "--mount", `${foreign},target=/x,readonly`),
+      /Cannot mount the files of/,
     );
     await ci("stop", "site-job", "--grace", "0");
 
@@ -102,5 +113,5 @@ export const steps: Steps = async (test, trust) => {
   });
 
   await n1.ok("remove", "site");
-  for (const name of ["sites.data", "site_files", FOLDERS]) await n1.ok("volume", "remove", name);
+  for (const name of ["sites.data", "site_files", DATA]) await n1.ok("volume", "remove", name);
 };

@@ -1,22 +1,31 @@
-/** Refuses other sources for converted mounts, and incomplete copies. Without I/O. */
+/** Refuses other sources for guarded mounts, emptied paths, and incomplete copies. Without I/O. */
 
 import { posix } from "node:path";
+import { create } from "@bufbuild/protobuf";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { Location, MountSources, VolumeOrigin } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import {
+  GuardedMountSchema,
+  type MountSources,
+  type VolumeOrigin,
+} from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { denied, type Scope } from "../../../rpc/scope.ts";
-import { withFolderVolumes } from "../../../spec/folder_volumes.ts";
 import {
   entryFor,
+  filledFolders,
+  flagsFor,
+  guardFor,
+  isFilledVolume,
   mountName,
   type MountPlace,
   mountsOf,
+  pathBelow,
   type SourceChange,
   sourceChanges,
   withKeptSources,
 } from "../../../spec/mount_sources.ts";
-import { isInPart, isSamePart, partAround, pathInPart } from "../../../spec/volume_parts.ts";
 import { refusal } from "../check_application.ts";
+import { realPathOf } from "../../../spec/project_home.ts";
 
 /** A deployment, rollback or job, with what the cluster knows of its application's data. */
 export interface Proposal {
@@ -30,7 +39,7 @@ export interface Proposal {
   isDryRun?: boolean;
 }
 
-/** Returns the mounts of services, each with its place. */
+/** Returns the mounts of services, each with its service. */
 export function placedMounts(services: readonly Service[]): (MountPlace & { mount: Mount })[] {
   return services.flatMap((each) =>
     mountsOf(each).map((mount) => ({ service: each.name, target: mount.target, mount }))
@@ -42,23 +51,11 @@ export function isSwitched(place: MountPlace, { choices }: MountSources): boolea
   return entryFor(place, choices)?.keeps === false;
 }
 
-/** Returns the flags that make one choice for these mounts. */
-export function flagsFor(places: readonly MountPlace[], choice: "keep" | "switch"): string {
-  const quoted = (text: string) => /^[\w./:=@+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-  return places.map((place) => `--mount-data ${quoted(`${mountName(place)}=${choice}`)}`).join(" ");
-}
-
 /** Returns the services with the sources that the user keeps. Throws `precondition` for a changed source without a choice. */
-export function withChosenSources(proposal: Proposal): Service[] {
-  const { services, folders, sources: { choices }, scope, action } = proposal;
-  const changes = services.map((service) => {
-    // A folder that becomes a volume now keeps its data.
-    const guards = folders.mounts.filter((each) => each.service === service.name).map((guard) => {
-      const alone = { ...service, template: { ...service.template!, mounts: [guard.mount!] } };
-      return { ...guard, mount: withFolderVolumes(alone, folders.volumes).template!.mounts[0] };
-    });
-    return sourceChanges(service, { guards, choices });
-  });
+export function withChosenSources(proposal: Proposal, present: readonly Service[]): Service[] {
+  const { services, scope, action } = proposal;
+  const changes = services.map((service) => guardedChanges(service, { ...proposal, present }));
+  requireRestingFolders(changes.flat(), { ...proposal, present });
   const open = changes.flat().filter(({ choice }) => choice === undefined);
   if (open.length > 0) {
     throw refusal(
@@ -67,7 +64,9 @@ export function withChosenSources(proposal: Proposal): Service[] {
       `${open.map((each) => changeText(each, proposal)).join("; ")}; add ${
         flagsFor(open, "keep")
       } to go on with the ` +
-        `present data, or ${flagsFor(open, "switch")} to use the other source without it`,
+        `present data, or ${flagsFor(open, "switch")} to use the other source without it${
+          procedureText(open, proposal)
+        }`,
     );
   }
   return services.map((service, at) => {
@@ -101,7 +100,7 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   }
   const own = isDryRun || sources.copyId !== "" ? sources.copies : [];
   const open = folders.origins.filter((origin) =>
-    origin.isIncomplete && !own.some((each) => isSamePart(each, origin)) &&
+    origin.isIncomplete && !own.some((each) => each.volume === origin.volume) &&
     !(isDryRun && origin.kind === "docker" && isReplaced(origin, sources))
   );
   if (open.some(({ kind }) => kind === "docker")) {
@@ -112,14 +111,13 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   }
   for (const origin of open) {
     const users = placedMounts(services).filter((each) =>
-      isInPart(each.mount, origin) && !isSwitched(each, sources)
+      each.mount.source === origin.volume && !isSwitched(each, sources)
     );
     if (users.length === 0) continue;
-    const { path = "its folder", node, host } = origin.locations.at(0) ?? {};
     throw refuse(
-      `the copy of ${path} to the volume ${origin.volume} was interrupted or still runs; deploy again from that project on ${
-        node || host
-      }, or add ${flagsFor(users, "switch")} to use a volume that may be empty or outdated`,
+      `the copy of ${origin.path} to the volume ${origin.volume} was interrupted or still runs; deploy again from that project, or add ${
+        flagsFor(users, "switch")
+      } to use a volume that may be empty or outdated`,
     );
   }
 }
@@ -130,34 +128,115 @@ export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMov
     (kind === "docker" && (abandonsMove || copies.some((each) => each.kind === "docker")));
 }
 
-/** Returns a location as the user has written it. */
-export function locationText(
-  { projectPath, path }: Pick<Location, "path"> & { projectPath?: string },
-): string {
-  return projectPath ? projectPath.replace(/^(?!\.\.?(\/|$))/, "./") : path;
+/** Throws `precondition` if a service would give up a filled folder for a new mount around it, which lacks that data. */
+export function requireInnerFolders(
+  { services, folders, sources, action }: Proposal,
+  present: readonly Service[],
+): void {
+  const mounts = placedMounts(services);
+  const added = sources.localMounts.filter((each) =>
+    entryFor(each, mounts)?.mount.readOnly === false && !isSwitched(each, sources) &&
+    !entryFor(each, placedMounts(present)) && !guardFor(each, folders.mounts)
+  );
+  for (const { path, volume } of filledFolders(folders)) {
+    for (const outer of added.filter((each) => pathBelow(path, each.path))) {
+      const { service } = outer;
+      const target = folders.mounts.find((each) => each.service === service && each.mount!.source === volume)
+        ?.mount?.target;
+      if (target === undefined || entryFor({ service, target }, mounts)) continue;
+      throw refusal(
+        action,
+        "precondition",
+        `${mountName(outer)} mounts ${outer.path}, whose current data is partly in the volume ${volume}; ` +
+          `also mount ${path} at ${target} as before and add ${flagsFor([{ service, target }], "keep")}, ` +
+          `or add ${flagsFor([outer], "switch")} to do without that data`,
+      );
+    }
+  }
+}
+
+/** Throws `precondition` if a read-only path that had files would be sent without any, as from a clone of the project. */
+export function requireSentFiles({ services, sources, action }: Proposal, present: readonly Service[]): void {
+  const isEmptyIn = (all: readonly Service[], { service, target }: MountPlace) => {
+    const { mounts = [], files = [] } = all.find(({ name }) => name === service)?.template ?? {};
+    if (mounts.some((each) => each.target === target && each.type === "image")) return false;
+    return files.find((each) => each.target === target)?.isEmpty;
+  };
+  const emptied = sources.localMounts.filter((each) =>
+    isEmptyIn(services, each) && isEmptyIn(present, each) === false && !isSwitched(each, sources)
+  );
+  if (emptied.length === 0) return;
+  const paths = [...new Set(emptied.map(({ path }) => path))].join(", ");
+  throw refusal(
+    action,
+    "precondition",
+    `the last deploy sent files in ${paths}, and this checkout has none there; add them, ` +
+      `or add ${flagsFor(emptied, "switch")} to replace them by an empty folder`,
+  );
+}
+
+type Change = Proposal & { present: readonly Service[] };
+
+/** Returns the changes that need a choice. A real or covered path may change as in Docker, except into a copy. */
+function guardedChanges(
+  service: Service,
+  { application, folders, sources: { choices }, present }: Change,
+): SourceChange[] {
+  const written = placedMounts(present).filter(({ mount }) => !mount.readOnly && realPathOf(mount, folders));
+  const guards = [...folders.mounts, ...written.map((each) => create(GuardedMountSchema, each))];
+  return sourceChanges(service, { guards, choices }).filter(({ guard, given }) => {
+    if (realPathOf(guard.mount!, folders) === undefined) return guard.mount!.type === "volume";
+    return given.type === "volume" &&
+      (given.source === guard.volume || isFilledVolume(given.source, { ...folders, application }));
+  });
+}
+
+/** No choice lets a volume be filled in place of a real path that is in use: the copy would be torn, and lack the last writes. */
+function requireRestingFolders(
+  changes: readonly SourceChange[],
+  { application, folders, sources, present, action }: Change,
+): void {
+  const busy = changes.filter(({ service, guard: { mount }, given }) =>
+    !mount!.readOnly && realPathOf(mount!, folders) && present.some(({ name }) => name === service) &&
+    sources.copies.some(({ volume }) => volume === given.source)
+  );
+  if (busy.length === 0) return;
+  throw refusal(
+    action,
+    "precondition",
+    `${mountName(busy[0])} writes to ${
+      realPathOf(busy[0].guard.mount!, folders)
+    }, and would get a copy instead; ` +
+      `to take the data along, run "hypercore down ${application}", and then deploy from the folder that has it, ` +
+      `with --no-in-place ${flagsFor(busy, "switch")}`,
+  );
+}
+
+/** Says how the data of a volume gets to the real path that replaces it; empty for other changes. */
+function procedureText(changes: readonly SourceChange[], { application, folders }: Proposal): string {
+  const leaving = changes.filter(({ given }) => realPathOf(given, folders) !== undefined);
+  if (leaving.length === 0) return "";
+  const commands = Array.from(
+    new Set(leaving.map(({ guard }) => guard.mount!.source)),
+    (volume) => `"hypercore volume export ${volume} | tar -xp --numeric-owner -C NEW_FOLDER"`,
+  );
+  return `; to take the data along, first run "hypercore down ${application}" and ${
+    commands.join(" and ")
+  }, ` +
+    "and replace the files at the path by those; --no-in-place deploys copies of the project's paths";
 }
 
 function changeText(change: SourceChange, { folders, sources }: Proposal): string {
   const textOf = (mount: Mount) => {
-    const { type, source } = mount;
-    if (type === "bind") return `the node's path ${source}`;
-    if (type !== "volume") {
-      return type === "content" ? "files that are sent with the application" : `a ${type}`;
-    }
-    const origin = [...folders.origins, ...sources.copies].find((each) => isInPart(mount, each));
-    const location = origin?.locations.at(0) ??
-      folders.volumes.find((each) => isInPart(mount, partAround(each)));
-    const from = origin?.kind === "docker" ? "Docker" : location && locationText(location);
-    return `the volume ${posix.join(source, from && pathInPart(mount) === "" ? "" : mount.subpath)}${
-      from ? ` (from ${from})` : ""
-    }`;
+    const { type, source, subpath } = mount;
+    const path = realPathOf(mount, folders);
+    if (path !== undefined) return `the node's path ${path}`;
+    if (type !== "volume") return type === "tmpfs" ? "a tmpfs" : "a read-only copy";
+    const origin = [...folders.origins, ...sources.copies].find(({ volume }) => volume === source);
+    const from = origin?.kind === "docker" ? "Docker" : origin?.path;
+    return `the volume ${posix.join(source, subpath)}${from ? ` (from ${from})` : ""}`;
   };
-  const local = entryFor(change, sources.localMounts)?.location;
-  const { given, guard } = change;
-  // The same path gets another volume when a mount around it comes or goes.
-  const isPart = given.type === "volume" && pathInPart(given) !== pathInPart(guard.mount!);
-  const next = local === undefined || isPart
-    ? textOf(given)
-    : `${given.type === "content" ? "a read-only copy of " : ""}${locationText(local)}`;
-  return `${mountName(change)} has its data in ${textOf(guard.mount!)}, and would get ${next} instead`;
+  return `${mountName(change)} has its data in ${textOf(change.guard.mount!)}, and would get ${
+    textOf(change.given)
+  } instead`;
 }

@@ -11,7 +11,6 @@ import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import { type Locks, takeWithin } from "../../../cluster/state/locks.ts";
 import type { OnBehalf } from "../../../rpc/principal.ts";
-import type { Scope } from "../../../rpc/scope.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import type { WorkloadCalls } from "../app_controller.ts";
 import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
@@ -19,14 +18,13 @@ import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { checkAppName, refusal } from "../check_application.ts";
 import { isReplaced } from "./mount_rules.ts";
-import { acceptedSources } from "./next_record.ts";
+import { checkSources } from "./next_record.ts";
 
 /** Maximum wait for the end of another deployment that copies data of the same application, milliseconds. */
 const WAIT_MS = 5_000;
 
 export interface OriginCopiesOptions extends AppFoldersOptions {
   nodeId: string;
-  nodeName: string;
   store: AppFoldersOptions["store"] & Pick<AppStore, "putFolders">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
@@ -35,7 +33,7 @@ export interface OriginCopiesOptions extends AppFoldersOptions {
   newId: () => string;
 }
 
-type Call = OnBehalf & { signal: AbortSignal; scope?: Scope };
+type Call = OnBehalf & { signal: AbortSignal };
 
 /**
  * Records which volumes a client is about to fill. Each import is atomic, but a client can die between two, and an original can change
@@ -53,7 +51,7 @@ export class OriginCopies {
     const { locks, volumeRecords, newId } = this.#options;
     const { application } = request;
     const { signal } = call;
-    const { action, sources } = this.#accept(request, call);
+    const { action, sources } = this.#accept(request);
     const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
@@ -82,7 +80,7 @@ export class OriginCopies {
 
   /** See `AppService.CancelCopy`. */
   async cancel(request: CopyRequest, call: Call): Promise<void> {
-    const { action, sources } = this.#accept(request, call);
+    const { action, sources } = this.#accept(request);
     await this.#update(request.application, { ...call, action }, async (before) => {
       if (sources.copyId === "" || before.copyId !== sources.copyId) return undefined;
       return { ...before, origins: await this.#discard(before, { ...call, sources, action }), copyId: "" };
@@ -103,11 +101,11 @@ export class OriginCopies {
     });
   }
 
-  #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest, { scope }: Call) {
+  #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest) {
     const action = `deploy "${application.slice(0, 64)}"`;
-    const { nodeName } = this.#options;
     checkAppName(application, action);
-    return { action, sources: acceptedSources(sources, { application, action, scope, nodeName }) };
+    checkSources(sources, { application, action });
+    return { action, sources };
   }
 
   async #update(

@@ -1,12 +1,12 @@
 import * as origin from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { all, denied, type FieldRules, ownApplication, rules } from "../../../rpc/scope.ts";
 
-/** Rules for tokens with a scope. They copy only folders of their projects, and their locations keep nobody else from a path. */
+/** Rules for tokens with a scope. They copy only folders of their projects. */
 export const ORIGIN_FIELDS: FieldRules = [
   rules(origin.CopyRequestSchema, { application: ownApplication, sources: "nested" }),
   rules(origin.MountSourcesSchema, {
     ...all("nested", "localMounts copies choices"),
-    ...all("free", "copyId isOnNode"),
+    copyId: "free",
     ...all("refused", "declared abandonsMove"),
   }),
   rules(origin.VolumeOriginSchema, {
@@ -16,14 +16,9 @@ export const ORIGIN_FIELDS: FieldRules = [
         throw denied("fill volume", volume, "only folders of the project can be copied");
       }
     },
-    subpath: "free",
-    locations: "nested",
+    ...all("free", "path digest"),
     ...all("refused", "dockerVolume isIncomplete isShared"),
   }),
-  rules(origin.LocalMountSchema, { ...all("free", "service target isInPlace"), location: "nested" }),
-  rules(origin.LocationSchema, {
-    ...all("free", "path host projectPath fileId"),
-    ...all("refused", "node isScoped"),
-  }),
+  rules(origin.LocalMountSchema, all("free", "service target path")),
   rules(origin.MountChoiceSchema, all("free", "service target keeps replaced")),
 ];

@@ -7,7 +7,6 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../mounts/covering.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import type { Planned } from "../planned.ts";
-import { readProject } from "../read_project.ts";
 import { barrierOf } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "./containers.ts";
@@ -17,6 +16,7 @@ import { actionOf } from "./mod.ts";
 import { exposedServices, type MovePlan } from "./plan.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "./project.ts";
+import { readFilledFilesAgain } from "../mounts/copies.ts";
 
 type Moving = Planned & { move: MovePlan };
 
@@ -126,35 +126,6 @@ async function stopContainers(
   if (revived !== undefined) {
     throw new CommandError(`something has started ${nameOf(revived)} again; disable that`);
   }
-  await readFilesAgain(moving);
+  readFilledFilesAgain(moving.project.application, moving.mounts.copies);
   for (const each of proxies) await stopProject(each.containers, { services: [], engine, journal, signal });
-}
-
-/** Replaces the contents of the project's small files, which were read while Docker's containers could still write them. */
-async function readFilesAgain(moving: Moving): Promise<void> {
-  const { project: { application }, options, io } = moving;
-  if (moving.isAtHome || application.contents.length === 0) return;
-  const fresh = (await readProject({ ...options, services: [] }, io)).application;
-  for (const { name, template } of application.services) {
-    const now = fresh.services.find((each) => each.name === name)?.template;
-    // Those that were sent in place of a path of the node are only read.
-    const sent = template!.files.filter(({ target }) =>
-      now?.mounts.some((each) => each.type === "bind" && each.target === target)
-    );
-    // A read-only folder that goes in place has got a volume instead.
-    const files = [...now?.files ?? [], ...sent].filter(({ target }) =>
-      !template!.mounts.some((each) => each.target === target && each.noCopy)
-    );
-    if (files.map(({ target }) => target).join() !== template!.files.map(({ target }) => target).join()) {
-      throw new CommandError(`the files that ${name} mounts have changed meanwhile; try again`);
-    }
-    template!.files = files;
-  }
-  const records = application.services.flatMap(({ template }) => template!.files).map(({ record }) => record);
-  const all = new Map(
-    [...application.contents, ...fresh.contents].map((content) => [content.digest, content]),
-  );
-  application.contents = [...all.values()].filter(({ digest }) =>
-    records.some((each) => each.endsWith(`/${digest}`))
-  );
 }

@@ -13,7 +13,6 @@ import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
-import { locationOf } from "../mount_sources.ts";
 import { bindsOf } from "../mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
@@ -92,7 +91,7 @@ function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deplo
         kind: "docker",
         dockerVolume: Name,
         isShared: options.sharedVolumes?.includes(volume),
-        locations: [locationOf(Mountpoint)],
+        path: Mountpoint,
       }),
     );
     if (target === undefined) continue;

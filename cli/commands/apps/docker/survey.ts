@@ -5,7 +5,6 @@ import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Deployment } from "../deployment.ts";
-import { listFolder } from "../folders/local_folder.ts";
 import { type Move, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "./engine.ts";
 import { findImages } from "./images.ts";
@@ -21,6 +20,7 @@ import {
   writtenPaths,
 } from "./project.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
+import { entriesAt } from "../mounts/content.ts";
 
 /** Docker as the command has found it, and one of its projects. */
 export interface FoundDocker extends Pick<Move, "docker" | "project"> {
@@ -113,7 +113,7 @@ function chooseProject(
 /** Returns why the project's folders would not arrive with what Docker's containers have written; undefined if they would. */
 function folderProblem(
   project: DockerProject,
-  { project: { folder, seeds } }: Deployment,
+  { project: { folder, localMounts } }: Deployment,
 ): string | undefined {
   const other = foldersOf(project).find((each) =>
     writtenPaths(project.containers).some((path) => isWithin(path, each)) && existsSync(each) &&
@@ -121,7 +121,7 @@ function folderProblem(
   );
   if (other !== undefined) return `Docker's project keeps data in ${other}; run this command in that folder`;
   try {
-    for (const seed of Deno.uid() === 0 ? [] : seeds) listFolder(seed);
+    for (const { path } of Deno.uid() === 0 ? [] : localMounts) Array.from(entriesAt(path));
   } catch (error) {
     return `${(error as Error).message}; run this command as root`;
   }

@@ -78,7 +78,7 @@ export function applyCovering(
   application.folders = create(AppFoldersSchema, { volumes, excluded: [...excluded] });
   for (const { path, volume } of folders) {
     application.sources!.copies.push(
-      create(VolumeOriginSchema, { volume, kind: "node", locations: [{ path, node: known.node }] }),
+      create(VolumeOriginSchema, { volume, kind: "node", path }),
     );
   }
 }

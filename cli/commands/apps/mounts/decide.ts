@@ -18,6 +18,8 @@ export interface PathMount {
    * cannot run on the called node.
    */
   readonly nodes: "any" | "several" | "each" | "other";
+  /** Whether the service has several replicas, or one on each node. */
+  readonly isReplicated?: boolean;
 }
 
 /** What the machine on which `up` runs has at a path. */
@@ -81,7 +83,7 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
   const local = mounts.filter(({ path }) => facts.paths.has(path));
   const copyOf = (mount: PathMount): "sent" | "filled" | undefined => {
     const { service, nodes, isOfProject } = mount;
-    if (!facts.isAtHome) return !isOfProject ? undefined : isReadOnly(mount) ? "sent" : "filled";
+    if (!facts.isAtHome) return isOfProject ? copyElsewhere(mount, { local, facts }) : undefined;
     if (nodes === "any") return undefined;
     if (nodes === "several") {
       return local.every((each) => each.service !== service || isSmall(each)) ? "sent" : undefined;
@@ -120,4 +122,24 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     if (isSmall(first)) return { ...row, kind: "real", hasCopy: true };
     return { ...row, kind: "real", obstacle: choice?.obstacles.get(realPathOf(first)) };
   });
+}
+
+/** A path is filled if a service writes in the outermost mounted path around it, which becomes one volume. */
+function copyElsewhere(
+  mount: PathMount,
+  { local, facts }: { local: readonly PathMount[]; facts: MountFacts },
+): "sent" | "filled" {
+  const factsOf = ({ path }: PathMount) => facts.paths.get(path)!;
+  const isIn = (inner: PathMount, outer: PathMount) =>
+    isWithin(factsOf(inner).realPath, factsOf(outer).realPath);
+  // Such a file is a setting that lacks `:ro`, and a volume would keep all replicas on one node.
+  const others = local.filter((each) =>
+    !(each.isReplicated && factsOf(each).type === "file" && factsOf(each).isSmall)
+  );
+  const around = others.filter((each) =>
+    isIn(mount, each) && (others.includes(mount) || factsOf(each).type !== "file")
+  );
+  return around.some((outer) => others.some((each) => !each.isReadOnly && isIn(each, outer)))
+    ? "filled"
+    : "sent";
 }

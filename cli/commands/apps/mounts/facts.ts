@@ -19,7 +19,7 @@ import { followLinks } from "./links.ts";
 import { rootAccess } from "./root.ts";
 
 /** Returns the bind mounts of a project as it was read. */
-export function pathMountsOf({ project, known }: Mounting): PathMount[] {
+export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "known">): PathMount[] {
   return bindsOf(project.application.services).map(({ service, path, mount }) => ({
     service: service.name,
     target: mount.target,
@@ -27,6 +27,7 @@ export function pathMountsOf({ project, known }: Mounting): PathMount[] {
     isReadOnly: mount.readOnly,
     isOfProject: entryFor({ service: service.name, target: mount.target }, project.localMounts) !== undefined,
     nodes: nodesOf(service, known),
+    isReplicated: service.isGlobal || service.replicas > 1,
   }));
 }
 
@@ -39,7 +40,7 @@ export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): M
     const isHere = own.some(({ isOfProject }) => isOfProject) ||
       (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, mounting)));
     try {
-      if (isHere) facts.set(path, inspect(own, mounting));
+      if (isHere) facts.set(path, isAtHome ? inspect(own, mounting) : inspectElsewhere(path, mounting));
     } catch (cause) {
       const reason = `service "${own[0].service}" mounts ${path}: ${fileProblem(cause)}`;
       throw new CommandError(printable(`${action}: ${reason}`, Infinity), undefined, { cause });
@@ -87,12 +88,19 @@ function inspect(mounts: readonly PathMount[], mounting: Mounting): PathFacts {
   const { realPath, links } = followLinks(mounts[0].path);
   const type = typeOf(realPath, mounting);
   const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
-    mounting.isAtHome && !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) &&
+    !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) &&
     (type === "file" || hasEntries(realPath));
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
 
-function typeOf(path: string, { project }: Mounting): PathFacts["type"] {
+/** Returns what a deployment from elsewhere needs to know about a path of the project. */
+export function inspectElsewhere(path: string, mounting: Pick<Mounting, "project">): PathFacts {
+  const { realPath, links } = followLinks(path);
+  const type = typeOf(realPath, mounting);
+  return { realPath, links, type, isSmall: type === "file" && isSmall(realPath) };
+}
+
+function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts["type"] {
   try {
     const stat = lstatSync(path, { throwIfNoEntry: false });
     return stat === undefined ? "absent" : stat.isFile() ? "file" : stat.isDirectory() ? "folder" : "other";

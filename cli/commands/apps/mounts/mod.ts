@@ -1,16 +1,16 @@
 /** What becomes of the paths that the services of a project mount. See docs/guides/files.md. */
 
+import { create } from "@bufbuild/protobuf";
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
-import type { Deployment, Mounting } from "../deployment.ts";
-import { describeSources } from "../mount_sources.ts";
+import type { Mounting } from "../deployment.ts";
 import { type Protection, protectionOf } from "../protection.ts";
 import type { Paragraph } from "../question.ts";
 import { coverFacts, type CoverRequest } from "./cover_facts.ts";
 import { applyCovering, type CoverPlan, planCovering } from "./cover_plan.ts";
 import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
-import { pathFactsOf, pathMountsOf } from "./facts.ts";
+import { inspectElsewhere, pathFactsOf, pathMountsOf } from "./facts.ts";
 import { requireLivePaths } from "./known_folders.ts";
 import { reachesWith } from "./path_reaches.ts";
 import {
@@ -23,10 +23,20 @@ import {
 import { refuseSecondName } from "./second_name.ts";
 import { sharingParagraph, useSharedFolders } from "./shared_folders.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
+import { type CopyPlan, planCopies, reachesOfCopies, useCopies } from "./copies.ts";
+import { type FilledPath, planFilling } from "./filled.ts";
+import { planKeptMounts } from "./kept.ts";
+import type { SentImage } from "./sent_image.ts";
+import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { formatLines } from "../../../output/mod.ts";
 
 /** What a deployment or job does for its mounts. */
 export interface MountPlan {
   readonly rows: readonly PathRow[];
+  readonly copies: CopyPlan;
+  /** The large read-only paths of the deployed services, and the writable ones that have no volume yet. */
+  readonly images: readonly SentImage[];
+  readonly unfilled: readonly FilledPath[];
   readonly wanted: Protection;
   /** Real paths of the folders that are covered now. */
   readonly newFolders: readonly string[];
@@ -68,6 +78,17 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
   return { ...plan, wanted, newFolders: [], allowances: await planAllowances(job) };
 }
 
+/** Like {@linkcode planMounts} for a first deployment from elsewhere, without asking a cluster. */
+export async function planMountsOffline(project: ComposeApplication, action: string): Promise<CopyPlan> {
+  const mounts = pathMountsOf({ project, known: create(GetFoldersResponseSchema) });
+  const paths = new Map(project.localMounts.map(({ path }) => [path, inspectElsewhere(path, { project })]));
+  const rows = decideMounts(mounts, { isAtHome: false, covered: [], paths });
+  const copies = await planCopies(rows, { project, action });
+  useCopies(project, copies);
+  Object.assign(project, reachesOfCopies(rows, project));
+  return copies;
+}
+
 /** Returns `DeployRequest.pending_paths`. A dry run allows nothing. */
 export function pendingPaths(
   { missing, allowances }: MountPlan,
@@ -76,21 +97,12 @@ export function pendingPaths(
   return [...missing, ...isDryRun ? allowances.map(({ source }) => source) : []];
 }
 
-/** Makes the services of a project mount the volumes that earlier deployments have made of their paths. */
-export function useKnownFolders(
-  project: ComposeApplication,
-  { known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
-): void {
-  for (const service of project.application.services) {
-    service.template = withFolderVolumes(service, folders?.volumes ?? []).template;
-  }
-  describeSources(project, { folders, options, io });
-}
-
 async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts: MountFacts }> {
   const { project, known: { folders }, isAtHome } = mounting;
   await requireLivePaths(mounting);
-  describeSources(project, { ...mounting, folders });
+  const { services, sources, lines } = planKeptMounts(mounting);
+  Object.assign(project.application, { services, sources });
+  if (lines.length > 0) await mounting.io.err(formatLines(lines));
   const mounts = pathMountsOf(mounting);
   const covered = folders?.volumes.map(({ path }) => path) ?? [];
   return { mounts, facts: { isAtHome, covered, paths: pathFactsOf(mounts, mounting) } };
@@ -100,11 +112,17 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
 async function useRows(
   decided: readonly PathRow[],
   mounting: Mounting,
-): Promise<Pick<MountPlan, "rows" | "missing" | "sharing">> {
-  const { project, known } = mounting;
+): Promise<Pick<MountPlan, "rows" | "missing" | "sharing" | "copies" | "images" | "unfilled">> {
+  const { project, known, services } = mounting;
   await refuseSecondName(decided, mounting);
   const missing = planMissingPaths(decided, mounting);
   const rows = await useRealPaths(decided, mounting);
+  const copies = await planCopies(rows, mounting);
+  const needed = copies.mounts.filter(({ service }) => services.length === 0 || services.includes(service));
+  const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
+  const unfilled = await planFilling(needed.flatMap(({ filled }) => filled ?? []), mounting);
+  useCopies(project, copies);
+  if (!mounting.isAtHome) Object.assign(project, reachesOfCopies(rows, project));
   useSharedVolumes(mounting);
   project.reaches = await reachesWith(rows, mounting);
   const local = rows.filter(({ facts }) => facts !== undefined);
@@ -113,5 +131,12 @@ async function useRows(
     ...local.map(({ path }) => [path, realPath(path)] as const),
   ]);
   project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
-  return { rows, missing, sharing: sharingParagraph(useSharedFolders(project, known)) };
+  return {
+    rows,
+    missing,
+    copies,
+    images,
+    unfilled,
+    sharing: sharingParagraph(useSharedFolders(project, known)),
+  };
 }

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/origin.proto.
  */
 export const file_hypercore_v1_origin: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEiMgoSSW5zcGVjdEZpbGVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRIMCgRwYXRoGAIgASgJIikKE0luc3BlY3RGaWxlUmVzcG9uc2USEgoKaXNfd3JpdHRlbhgBIAEoCCKpAQoMVm9sdW1lT3JpZ2luEg4KBnZvbHVtZRgBIAEoCRIMCgRraW5kGAIgASgJEikKCWxvY2F0aW9ucxgDIAMoCzIWLmh5cGVyY29yZS52MS5Mb2NhdGlvbhIVCg1kb2NrZXJfdm9sdW1lGAQgASgJEhUKDWlzX2luY29tcGxldGUYBSABKAgSEQoJaXNfc2hhcmVkGAYgASgIEg8KB3N1YnBhdGgYFCABKAkiPgoNQ29udmVydGVkUGF0aBIOCgZ2b2x1bWUYASABKAkSDwoHc3VicGF0aBgCIAEoCRIMCgRwYXRoGAMgASgJIm4KCExvY2F0aW9uEgwKBHBhdGgYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRob3N0GAMgASgJEhQKDHByb2plY3RfcGF0aBgEIAEoCRIRCglpc19zY29wZWQYBSABKAgSDwoHZmlsZV9pZBgGIAEoCSJsCgxHdWFyZGVkTW91bnQSDwoHc2VydmljZRgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBnZvbHVtZRgDIAEoCRIPCgdhbGlhc2VzGAQgAygJIoACCgxNb3VudFNvdXJjZXMSLgoMbG9jYWxfbW91bnRzGAEgAygLMhguaHlwZXJjb3JlLnYxLkxvY2FsTW91bnQSKgoGY29waWVzGAIgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZU9yaWdpbhIsCghkZWNsYXJlZBgDIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQSKgoHY2hvaWNlcxgEIAMoCzIZLmh5cGVyY29yZS52MS5Nb3VudENob2ljZRIPCgdjb3B5X2lkGAUgASgJEhUKDWFiYW5kb25zX21vdmUYBiABKAgSEgoKaXNfb25fbm9kZRgHIAEoCCJsCgpMb2NhbE1vdW50Eg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEigKCGxvY2F0aW9uGAMgASgLMhYuaHlwZXJjb3JlLnYxLkxvY2F0aW9uEhMKC2lzX2luX3BsYWNlGAQgASgIIk8KC01vdW50Q2hvaWNlEg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEg0KBWtlZXBzGAMgASgIEhAKCHJlcGxhY2VkGAQgASgJIk8KC0NvcHlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEisKB3NvdXJjZXMYAiABKAsyGi5oeXBlcmNvcmUudjEuTW91bnRTb3VyY2VzIiQKEUJlZ2luQ29weVJlc3BvbnNlEg8KB2NvcHlfaWQYASABKAkiFAoSQ2FuY2VsQ29weVJlc3BvbnNlIjsKE01hcmtPdXRkYXRlZFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHdm9sdW1lcxgCIAMoCSIWChRNYXJrT3V0ZGF0ZWRSZXNwb25zZTJjChFGaWxsZWRGaWxlU2VydmljZRJOCgdJbnNwZWN0EiAuaHlwZXJjb3JlLnYxLkluc3BlY3RGaWxlUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnNwZWN0RmlsZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEiMgoSSW5zcGVjdEZpbGVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRIMCgRwYXRoGAIgASgJIjoKE0luc3BlY3RGaWxlUmVzcG9uc2USEgoKaXNfd3JpdHRlbhgBIAEoCBIPCgdkaWdlc3RzGAIgAygJIosBCgxWb2x1bWVPcmlnaW4SDgoGdm9sdW1lGAEgASgJEgwKBGtpbmQYAiABKAkSDAoEcGF0aBgDIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAQgASgJEhUKDWlzX2luY29tcGxldGUYBSABKAgSEQoJaXNfc2hhcmVkGAYgASgIEg4KBmRpZ2VzdBgHIAEoCSJsCgxHdWFyZGVkTW91bnQSDwoHc2VydmljZRgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBnZvbHVtZRgDIAEoCRIPCgdhbGlhc2VzGAQgAygJIuwBCgxNb3VudFNvdXJjZXMSLgoMbG9jYWxfbW91bnRzGAEgAygLMhguaHlwZXJjb3JlLnYxLkxvY2FsTW91bnQSKgoGY29waWVzGAIgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZU9yaWdpbhIsCghkZWNsYXJlZBgDIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQSKgoHY2hvaWNlcxgEIAMoCzIZLmh5cGVyY29yZS52MS5Nb3VudENob2ljZRIPCgdjb3B5X2lkGAUgASgJEhUKDWFiYW5kb25zX21vdmUYBiABKAgiOwoKTG9jYWxNb3VudBIPCgdzZXJ2aWNlGAEgASgJEg4KBnRhcmdldBgCIAEoCRIMCgRwYXRoGAMgASgJIk8KC01vdW50Q2hvaWNlEg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEg0KBWtlZXBzGAMgASgIEhAKCHJlcGxhY2VkGAQgASgJIk8KC0NvcHlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEisKB3NvdXJjZXMYAiABKAsyGi5oeXBlcmNvcmUudjEuTW91bnRTb3VyY2VzIiQKEUJlZ2luQ29weVJlc3BvbnNlEg8KB2NvcHlfaWQYASABKAkiFAoSQ2FuY2VsQ29weVJlc3BvbnNlIjsKE01hcmtPdXRkYXRlZFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHdm9sdW1lcxgCIAMoCSIWChRNYXJrT3V0ZGF0ZWRSZXNwb25zZTJjChFGaWxsZWRGaWxlU2VydmljZRJOCgdJbnNwZWN0EiAuaHlwZXJjb3JlLnYxLkluc3BlY3RGaWxlUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnNwZWN0RmlsZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
 
 /**
  * @generated from message hypercore.v1.InspectFileRequest
@@ -48,6 +48,13 @@ export type InspectFileResponse = Message<"hypercore.v1.InspectFileResponse"> & 
    * @generated from field: bool is_written = 1;
    */
   isWritten: boolean;
+
+  /**
+   * SHA-256 of its present content and of the deployed one, in hexadecimal.
+   *
+   * @generated from field: repeated string digests = 2;
+   */
+  digests: string[];
 };
 
 /**
@@ -58,7 +65,7 @@ export const InspectFileResponseSchema: GenMessage<InspectFileResponse> = /*@__P
   messageDesc(file_hypercore_v1_origin, 1);
 
 /**
- * What a volume has taken the place of.
+ * What a volume was copied from.
  *
  * @generated from message hypercore.v1.VolumeOrigin
  */
@@ -69,18 +76,18 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   volume: string;
 
   /**
-   * "project" (a path within a project), "node" (a path of a node) or "docker" (a volume of Docker).
+   * "project" (a filled volume), "node" (a covered folder) or "docker" (a volume of Docker).
    *
    * @generated from field: string kind = 2;
    */
   kind: string;
 
   /**
-   * Where the original is. The first is the one that was copied; others are further checkouts, or later names.
+   * Absolute, but for the kind "project" as in LocalMount.
    *
-   * @generated from field: repeated hypercore.v1.Location locations = 3;
+   * @generated from field: string path = 3;
    */
-  locations: Location[];
+  path: string;
 
   /**
    * Name of Docker's volume.
@@ -104,11 +111,11 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   isShared: boolean;
 
   /**
-   * See ConvertedPath. A shared volume has an origin for each of its folders.
+   * Of the files with which a volume of the kind "project" was filled; empty if there were none. Only clients compare it.
    *
-   * @generated from field: string subpath = 20;
+   * @generated from field: string digest = 7;
    */
-  subpath: string;
+  digest: string;
 };
 
 /**
@@ -117,93 +124,6 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
  */
 export const VolumeOriginSchema: GenMessage<VolumeOrigin> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 2);
-
-/**
- * A file or folder whose data is in a volume. See agent/spec/volume_parts.ts.
- *
- * @generated from message hypercore.v1.ConvertedPath
- */
-export type ConvertedPath = Message<"hypercore.v1.ConvertedPath"> & {
-  /**
-   * @generated from field: string volume = 1;
-   */
-  volume: string;
-
-  /**
-   * Name of its folder in a volume that several paths share; empty if it has the whole volume.
-   *
-   * @generated from field: string subpath = 2;
-   */
-  subpath: string;
-
-  /**
-   * As the user knows it, such as "./data" or "/srv/uploads"; empty if that is unknown.
-   *
-   * @generated from field: string path = 3;
-   */
-  path: string;
-};
-
-/**
- * Describes the message hypercore.v1.ConvertedPath.
- * Use `create(ConvertedPathSchema)` to create a new message.
- */
-export const ConvertedPathSchema: GenMessage<ConvertedPath> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 3);
-
-/**
- * A file or folder of a machine.
- *
- * @generated from message hypercore.v1.Location
- */
-export type Location = Message<"hypercore.v1.Location"> & {
-  /**
-   * Absolute, without symbolic links; empty if it is unknown.
-   *
-   * @generated from field: string path = 1;
-   */
-  path: string;
-
-  /**
-   * Name of the machine as a node, and its host name. Each is empty if it is unknown.
-   *
-   * @generated from field: string node = 2;
-   */
-  node: string;
-
-  /**
-   * @generated from field: string host = 3;
-   */
-  host: string;
-
-  /**
-   * Relative to the project's folder, which itself is "."; empty for other origins.
-   *
-   * @generated from field: string project_path = 4;
-   */
-  projectPath: string;
-
-  /**
-   * Whether a token with a scope has reported it. Others who mount it are then only warned.
-   *
-   * @generated from field: bool is_scoped = 5;
-   */
-  isScoped: boolean;
-
-  /**
-   * Its inode number and time of creation, which stay when it or a folder around it is renamed; empty if they are unknown.
-   *
-   * @generated from field: string file_id = 6;
-   */
-  fileId: string;
-};
-
-/**
- * Describes the message hypercore.v1.Location.
- * Use `create(LocationSchema)` to create a new message.
- */
-export const LocationSchema: GenMessage<Location> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 4);
 
 /**
  * A mount whose source changes only by a choice of the user.
@@ -231,7 +151,7 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   volume: string;
 
   /**
-   * Other sources for which the user has chosen "keep", in the format of `sourceKey`.
+   * Other sources for which the user has chosen "keep"; see MountChoice.replaced.
    *
    * @generated from field: repeated string aliases = 4;
    */
@@ -243,7 +163,7 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
  * Use `create(GuardedMountSchema)` to create a new message.
  */
 export const GuardedMountSchema: GenMessage<GuardedMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 5);
+  messageDesc(file_hypercore_v1_origin, 3);
 
 /**
  * What only the client knows about the mounts of a deployment or job.
@@ -288,13 +208,6 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
    * @generated from field: bool abandons_move = 6;
    */
   abandonsMove: boolean;
-
-  /**
-   * Whether the client runs on the machine of the called node.
-   *
-   * @generated from field: bool is_on_node = 7;
-   */
-  isOnNode: boolean;
 };
 
 /**
@@ -302,10 +215,10 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
  * Use `create(MountSourcesSchema)` to create a new message.
  */
 export const MountSourcesSchema: GenMessage<MountSources> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 6);
+  messageDesc(file_hypercore_v1_origin, 4);
 
 /**
- * A mount that the client has made of a path of its machine.
+ * A mount of a path of the project.
  *
  * @generated from message hypercore.v1.LocalMount
  */
@@ -321,16 +234,11 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
   target: string;
 
   /**
-   * @generated from field: hypercore.v1.Location location = 3;
-   */
-  location?: Location | undefined;
-
-  /**
-   * Whether this deployment leaves the live files at that path. It only spares the user a warning.
+   * Relative to the project's folder, such as "./data", "../data" or ".".
    *
-   * @generated from field: bool is_in_place = 4;
+   * @generated from field: string path = 3;
    */
-  isInPlace: boolean;
+  path: string;
 };
 
 /**
@@ -338,7 +246,7 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
  * Use `create(LocalMountSchema)` to create a new message.
  */
 export const LocalMountSchema: GenMessage<LocalMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 7);
+  messageDesc(file_hypercore_v1_origin, 5);
 
 /**
  * A flag --mount-data.
@@ -364,7 +272,7 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
   keeps: boolean;
 
   /**
-   * The source that the client has replaced by the kept one, in the format of `sourceKey`.
+   * The source that the client has replaced by the kept one: its `sourceKey`, or "real:" or "copy:" and LocalMount.path.
    *
    * @generated from field: string replaced = 4;
    */
@@ -376,7 +284,7 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
  * Use `create(MountChoiceSchema)` to create a new message.
  */
 export const MountChoiceSchema: GenMessage<MountChoice> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 8);
+  messageDesc(file_hypercore_v1_origin, 6);
 
 /**
  * @generated from message hypercore.v1.CopyRequest
@@ -398,7 +306,7 @@ export type CopyRequest = Message<"hypercore.v1.CopyRequest"> & {
  * Use `create(CopyRequestSchema)` to create a new message.
  */
 export const CopyRequestSchema: GenMessage<CopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 9);
+  messageDesc(file_hypercore_v1_origin, 7);
 
 /**
  * @generated from message hypercore.v1.BeginCopyResponse
@@ -415,7 +323,7 @@ export type BeginCopyResponse = Message<"hypercore.v1.BeginCopyResponse"> & {
  * Use `create(BeginCopyResponseSchema)` to create a new message.
  */
 export const BeginCopyResponseSchema: GenMessage<BeginCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 10);
+  messageDesc(file_hypercore_v1_origin, 8);
 
 /**
  * @generated from message hypercore.v1.CancelCopyResponse
@@ -428,7 +336,7 @@ export type CancelCopyResponse = Message<"hypercore.v1.CancelCopyResponse"> & {
  * Use `create(CancelCopyResponseSchema)` to create a new message.
  */
 export const CancelCopyResponseSchema: GenMessage<CancelCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 11);
+  messageDesc(file_hypercore_v1_origin, 9);
 
 /**
  * @generated from message hypercore.v1.MarkOutdatedRequest
@@ -450,7 +358,7 @@ export type MarkOutdatedRequest = Message<"hypercore.v1.MarkOutdatedRequest"> & 
  * Use `create(MarkOutdatedRequestSchema)` to create a new message.
  */
 export const MarkOutdatedRequestSchema: GenMessage<MarkOutdatedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 12);
+  messageDesc(file_hypercore_v1_origin, 10);
 
 /**
  * @generated from message hypercore.v1.MarkOutdatedResponse
@@ -463,7 +371,7 @@ export type MarkOutdatedResponse = Message<"hypercore.v1.MarkOutdatedResponse"> 
  * Use `create(MarkOutdatedResponseSchema)` to create a new message.
  */
 export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 13);
+  messageDesc(file_hypercore_v1_origin, 11);
 
 /**
  * Only for members. Implemented in agent/scheduling/apps/origins/filled_files.ts.

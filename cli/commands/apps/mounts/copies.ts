@@ -1,0 +1,244 @@
+/** Plans the paths of which services get copies: sent ones, which each deploy replaces whole, and filled ones. Nothing is ever merged. */
+
+import { basename, relative } from "node:path";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { entryFor } from "../../../../agent/spec/mount_sources.ts";
+import { sentImage } from "../../../../agent/spec/mounted_images.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { type ContentFile, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Application, Content, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { projectVolumeName } from "../../../../runtime/volumes/generated_names.ts";
+import { Contents } from "../../../compose/contents.ts";
+import { fileProblem, readBytes } from "../../../compose/local_files.ts";
+import type { ComposeApplication, Reach } from "../../../compose/types.ts";
+import { UsageError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Note } from "../../../output/notes.ts";
+import { hasFiles, smallContent } from "./content.ts";
+import type { PathMount, PathRow } from "./decide.ts";
+import type { FilledPath } from "./filled.ts";
+import { describeImage, type SentImage } from "./sent_image.ts";
+import { shareCopies } from "../../../compose/volume_copies.ts";
+import { nodePathOf } from "./path_reaches.ts";
+import { isFileName } from "../../../compose/service/volumes.ts";
+import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
+
+/** What a service gets instead of a bind mount. */
+export interface CopiedMount {
+  readonly service: string;
+  readonly target: string;
+  /** Absolute, without symbolic links. */
+  readonly path: string;
+  readonly mount?: Omit<MessageInitShape<typeof MountSchema>, "$typeName">;
+  /** With a `mount`, this is the first content of a file in that volume. */
+  readonly file?: ContentFile;
+  readonly image?: SentImage;
+  readonly filled?: FilledPath;
+  readonly note?: Note;
+}
+
+/** The result of {@linkcode planCopies}. */
+export interface CopyPlan {
+  readonly mounts: readonly CopiedMount[];
+  /** All of the application, including the earlier ones. */
+  readonly contents: Content[];
+}
+
+type Copy = Omit<CopiedMount, "service" | "target" | "path">;
+
+interface Planning {
+  project: ComposeApplication;
+  rows: readonly PathRow[];
+  contents: Contents;
+  /** By path, since many services may mount one. */
+  images: Map<string, SentImage>;
+}
+
+/** Reads the paths of the rows of the kinds `sent` and `filled`. Throws {@linkcode UsageError} for one that cannot be copied. */
+export async function planCopies(
+  rows: readonly PathRow[],
+  { project, action }: { project: ComposeApplication; action: string },
+): Promise<CopyPlan> {
+  const { application } = project;
+  const contents = new Contents(application.name, application.contents);
+  const planning = { project, rows, contents, images: new Map() };
+  const mounts: CopiedMount[] = [];
+  // Writable files come first, because only the others can become images when the contents are at their limit.
+  for (const row of ["filled", "sent"].flatMap((kind) => rows.filter((each) => each.kind === kind))) {
+    for (const mount of row.mounts) {
+      const { service, target } = mount;
+      try {
+        mounts.push({
+          service,
+          target,
+          path: row.facts!.realPath,
+          note: noteOn({ row, mount }, project),
+          ...await copyOf({ row, mount }, planning),
+        });
+      } catch (cause) {
+        const reason = `service "${service}" mounts ${labelOf(row, project)}: ${fileProblem(cause)}`;
+        throw new UsageError(printable(`${action}: ${reason}`, Infinity), { cause });
+      }
+    }
+  }
+  return { mounts, contents: contents.all };
+}
+
+/** Gives the services of a project their copies. */
+export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
+  const { application } = project;
+  for (const service of application.services) service.template = withCopiedMounts(service, plan).template;
+  application.contents = plan.contents;
+  shareCopies(application.services.map(({ template }) => template!));
+  project.notes = [...project.notes, ...plan.mounts.flatMap(({ note }) => note ?? [])];
+}
+
+/** Returns what a deployment from elsewhere reaches: the project's paths are no folders of a node, but files that it reads here. */
+export function reachesOfCopies(
+  rows: readonly PathRow[],
+  project: ComposeApplication,
+): Pick<ComposeApplication, "reaches" | "realPaths"> {
+  const isOfNode = (path?: string) =>
+    !project.localMounts.some((each) => each.path === path) ||
+    rows.some((row) => row.kind === "real" && row.path === path);
+  const read = rows.filter(({ kind, facts }) =>
+    ["sent", "filled"].includes(kind) && facts!.type !== "absent"
+  );
+  const outside = read.filter(({ facts }) =>
+    !project.ownsFolder || !isWithin(facts!.realPath, project.folder)
+  );
+  const files = Array.from(Map.groupBy(outside, ({ facts }) => facts!.realPath), ([name, all]): Reach => ({
+    kind: "file",
+    name,
+    usedBy: [...new Set(all.flatMap(({ mounts }) => mounts).map(({ service }) => `services.${service}`))],
+  }));
+  return {
+    reaches: [
+      ...files,
+      ...project.reaches.filter((reach) => reach.kind !== "folder" || isOfNode(nodePathOf(reach))),
+    ],
+    realPaths: new Map([
+      ...project.realPaths,
+      ...read.map(({ path, facts }) => [path, facts!.realPath] as const),
+    ]),
+  };
+}
+
+/** Reads the small writable files of an application again, once the programs that write them have stopped. Throws an Error. */
+export function readFilledFilesAgain(application: Application, plan: CopyPlan): void {
+  const files = application.services.flatMap(({ name: service, template }) =>
+    template!.files.map((file) => ({ file, copy: entryFor({ service, target: file.target }, plan.mounts) }))
+  );
+  const unchanged = application.contents.filter(({ digest }) =>
+    files.some(({ file, copy }) => !copy?.mount && file.record.endsWith(digest))
+  );
+  const contents = new Contents(application.name, unchanged);
+  for (const { file, copy } of files) {
+    if (copy?.mount === undefined) continue;
+    const { target: path, uid, gid, mode } = file;
+    const data = readBytes(copy.path, MAX_CONTENT_BYTES);
+    file.record = contents.add(data, { path, access: { uid, gid, mode }, isDirectory: false }).record;
+  }
+  application.contents = contents.all;
+}
+
+/** Returns a service that has its copies instead of their bind mounts. */
+function withCopiedMounts(service: Service, plan: CopyPlan): Service {
+  const template = service.template!;
+  const own = plan.mounts.filter((each) => each.service === service.name);
+  const mounts = template.mounts.flatMap((bind) => {
+    const { target, readOnly } = bind;
+    const copy = own.find((each) => each.target === target);
+    if (copy === undefined) return bind;
+    return copy.mount === undefined ? [] : create(MountSchema, { target, readOnly, ...copy.mount });
+  });
+  const files = [...template.files, ...own.flatMap(({ file }) => file ?? [])];
+  return { ...service, template: { ...template, mounts, files } };
+}
+
+async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planning: Planning): Promise<Copy> {
+  const { project, rows } = planning;
+  const { type, realPath } = row.facts!;
+  const service = project.application.services.find(({ name }) => name === mount.service)!;
+  if (!["file", "folder", "absent"].includes(type)) throw new Error("it is neither a file nor a folder");
+  if (
+    type === "absent" && !service.template!.mounts.find(({ target }) => target === mount.target)!.createSource
+  ) {
+    throw new Error("it does not exist, and create_host_path is false");
+  }
+  if (isWithin(realPath, "/proc")) {
+    throw new Error("it may expose HYPERCORE_* variables, such as the API token");
+  }
+  if (row.kind === "sent") return await sentCopy({ row, mount }, planning);
+  // The outermost mounted folder is the volume, so that all services see what one writes.
+  const [outer] = rows.filter(({ kind, facts }) => kind === "filled" && isWithin(realPath, facts!.realPath))
+    .sort((a, b) => a.facts!.realPath.length - b.facts!.realPath.length);
+  const label = labelOf(outer, project);
+  const volume = projectVolumeName(project.application.name, label.replace(/^\.(\/|$)/, ""));
+  const filled = { volume, label, path: outer.facts!.realPath, mount: outer.mounts[0] };
+  if (service.isGlobal && hasFiles(filled.path)) {
+    throw new Error(
+      "a global service gets only files that no service writes; add :ro, or use a volume or a path of the nodes",
+    );
+  }
+  if (outer.facts!.type === "file") return await filledFile({ ...filled, target: mount.target }, planning);
+  return {
+    mount: { type: "volume", source: volume, subpath: relative(filled.path, realPath), noCopy: true },
+    filled: service.isGlobal || outer.facts!.type === "absent" ? undefined : filled,
+  };
+}
+
+async function sentCopy(
+  { row, mount }: { row: PathRow; mount: PathMount },
+  { project, contents, images }: Planning,
+): Promise<Copy> {
+  const path = row.facts!.realPath;
+  const label = labelOf(row, project);
+  const small = await smallContent(path);
+  const isEmpty = !hasFiles(path);
+  if (small !== undefined && (isEmpty || contents.hasRoomFor(small.data))) {
+    const file = contents.add(small.data, { ...small, path: mount.target });
+    return { file: { ...file, isEmpty } };
+  }
+  const image = images.get(path) ?? await describeImage(path, sentImage(project.application.name, label));
+  images.set(path, image);
+  return {
+    image,
+    mount: { type: "image", source: `${image.name}@${image.digest}`, readOnly: true },
+  };
+}
+
+/** A small file travels with each revision, and its node replaces it until a service has written it. A large one is like a folder. */
+async function filledFile(
+  { target, ...filled }: FilledPath & { target: string },
+  { contents }: Planning,
+): Promise<Copy> {
+  const mount = { type: "volume", source: filled.volume, subpath: basename(filled.label) };
+  const small = await smallContent(filled.path);
+  if (small === undefined) return { mount: { ...mount, noCopy: true }, filled };
+  const { uid, gid, mode } = Deno.statSync(filled.path);
+  const access = { uid: uid ?? 0, gid: gid ?? 0, mode: (mode ?? 0o644) & 0o777 };
+  return { mount, file: contents.add(small.data, { path: target, access, isDirectory: false }) };
+}
+
+function noteOn(
+  { row, mount }: { row: PathRow; mount: PathMount },
+  project: ComposeApplication,
+): Note | undefined {
+  const label = printable(labelOf(row, project));
+  if (row.facts!.type === "absent" && isFileName(label, mount.target)) {
+    return {
+      kind: "action",
+      text: `there is no file "${label}", so ${mount.service} gets an empty folder, as in Docker`,
+    };
+  }
+  if (row.kind === "filled" || mount.isReadOnly) return undefined;
+  return {
+    kind: "action",
+    text: `${label} is sent to each replica of ${mount.service}, which cannot change it`,
+  };
+}
+
+function labelOf({ mounts: [mount] }: PathRow, { localMounts }: ComposeApplication): string {
+  return entryFor(mount, localMounts)?.label ?? mount.path;
+}

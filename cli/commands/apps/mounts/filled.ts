@@ -1,0 +1,117 @@
+/** Fills a volume once with a writable path of the project. */
+
+import { basename } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import { flagsFor, mountName } from "../../../../agent/spec/mount_sources.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+import { pack } from "../../../local_tar.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import { digestOfFiles } from "./content.ts";
+import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+
+/** A folder, or a large file, and its volume. */
+export interface FilledPath {
+  readonly volume: string;
+  /** Absolute, without symbolic links. */
+  readonly path: string;
+  /** As in `LocalMount`. */
+  readonly label: string;
+  /** One of its mounts, for messages. */
+  readonly mount: { readonly service: string; readonly target: string };
+}
+
+/**
+ * Returns the paths whose volumes do not exist yet. Throws {@linkcode CommandError} if another one has other files than it was filled with.
+ * One without any files, as in a clone, passes.
+ */
+export async function planFilling(
+  paths: readonly FilledPath[],
+  { project, known, api, action }: Pick<Deployment, "project" | "known" | "api" | "action">,
+): Promise<FilledPath[]> {
+  if (paths.length === 0) return [];
+  const nodes = await nodesOfVolumes(api);
+  const unfilled: FilledPath[] = [];
+  const changed: FilledPath[] = [];
+  for (const each of new Map(paths.map((each) => [each.volume, each])).values()) {
+    const origin = known.folders?.origins.find(({ volume }) => volume === each.volume);
+    if (origin?.isIncomplete || !nodes.has(each.volume)) unfilled.push(each);
+    else {
+      const advice = `; ${flagsFor([each.mount], "keep")} goes on with its volume`;
+      if (!["", origin?.digest].includes(await digestOf(each, advice))) changed.push(each);
+    }
+  }
+  if (changed.length === 0) return unfilled;
+  const [{ mount, volume }] = changed;
+  throw new CommandError(printable(
+    `${action}: the files in ${
+      changed.map(({ label }) => label).join(", ")
+    } have changed, and a writable path fills its volume only once. ` +
+      `Add ${flagsFor(changed.map(({ mount }) => mount), "keep")} to go on with the volume, ` +
+      `into which "hypercore cp FILE ${project.application.name}/${mountName(mount)}" copies files. ` +
+      "If no service writes there, add :ro, and each deploy replaces the files. " +
+      `After "down", "hypercore volume remove ${volume}" deletes what services have written, and the next deploy fills it anew`,
+    Infinity,
+  ));
+}
+
+/** Returns the entry of `MountSources.copies` for a path. */
+export function originOf({ volume, label }: FilledPath): VolumeOrigin {
+  return create(VolumeOriginSchema, { volume, kind: "project", path: label });
+}
+
+/**
+ * Creates the volumes, each on the node with another volume of its group, or else on the planned one. Adds the digests of their
+ * files to the application's `sources.copies`. Throws {@linkcode CommandError}.
+ */
+export async function fillPaths(
+  paths: readonly FilledPath[],
+  options: Pick<Deployment, "api" | "io"> & Pick<Plan, "volumeNodes"> & {
+    application: Application;
+    interrupt: Interrupt;
+  },
+): Promise<void> {
+  const { application, volumeNodes, api, interrupt: { signal }, io } = options;
+  if (paths.length === 0) return;
+  const { importVolume } = await import("../../volumes/volume.ts");
+  const nodes = await nodesOfVolumes(api);
+  const templates = application.services.map(({ template }) => template!);
+  for (const each of paths) {
+    const { volume, path, label } = each;
+    await io.err(formatLines([`creating volume ${volume} from ${label}`]));
+    application.sources!.copies.find((copy) => copy.volume === volume)!.digest = await digestOf(each);
+    const { volumes } = groupWith([volume], templates, requestedVolumes);
+    const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[volume];
+    const { isDirectory } = await Deno.stat(path);
+    const archive = pack(path, {
+      name: isDirectory ? "." : basename(label),
+      isDirectory,
+      keepsOwners: true,
+      signal,
+    });
+    nodes.set(volume, await importVolume({ name: volume, node, archive }, options));
+  }
+}
+
+async function nodesOfVolumes(api: Api): Promise<Map<string, string>> {
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure("Cannot list the volumes"));
+  // A deleted volume whose backups remain is listed without a node.
+  return new Map(volumes.filter(({ node }) => node !== "").map(({ name, node }) => [name, node]));
+}
+
+function digestOf({ path, label }: FilledPath, advice = ""): Promise<string> {
+  return digestOfFiles(path).catch((cause) => {
+    throw new CommandError(
+      printable(`Cannot read "${label}": ${fileProblem(cause)}${advice}`, Infinity),
+      undefined,
+      { cause },
+    );
+  });
+}

@@ -1,0 +1,95 @@
+/** Applies `--mount-data`. The agent refuses what needs a choice and has none; see agent/scheduling/apps/origins/. */
+
+import { create } from "@bufbuild/protobuf";
+import {
+  choiceProblem,
+  entryFor,
+  flagsFor,
+  guardFor,
+  guardsOf,
+  mountsOf,
+  pathBelow,
+  type SourceChange,
+  sourceKey,
+  withKeptSources,
+} from "../../../../agent/spec/mount_sources.ts";
+import { realPathOf } from "../../../../agent/spec/project_home.ts";
+import { AppFoldersSchema, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type MountSources, MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { UsageError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment, DeployOptions } from "../deployment.ts";
+
+/** The mounts that go on with their volumes, whatever the Compose file says. */
+export interface KeptMounts {
+  /** The project's services, in which these mounts have their volumes. */
+  readonly services: readonly Service[];
+  readonly sources: MountSources;
+  /** One for each path of the project that is not used. */
+  readonly lines: readonly string[];
+}
+
+/** Throws {@linkcode UsageError} if `--mount-data` names no mount of these services. */
+export function checkChoices(
+  services: readonly Service[],
+  { mountData = [] }: Pick<DeployOptions, "mountData">,
+): void {
+  const problem = choiceProblem(mountData, services);
+  if (problem !== undefined) throw new UsageError(printable(problem, Infinity));
+}
+
+/** Returns what the user keeps, now or by an earlier choice, of a project as it was read. */
+export function planKeptMounts(
+  { project, known, options, isAtHome }: Pick<Deployment, "project" | "known" | "options" | "isAtHome">,
+): KeptMounts {
+  const { services } = project.application;
+  const { folders = create(AppFoldersSchema) } = known;
+  const sources = create(MountSourcesSchema, {
+    localMounts: project.localMounts.map(({ service, target, label }) => ({ service, target, path: label })),
+    choices: options.mountData,
+  });
+  const guards = guardsOf(folders, sources.localMounts).filter(({ mount }) =>
+    mount!.type === "volume" && !realPathOf(mount!, folders)
+  );
+  const candidates = services.flatMap((service) =>
+    mountsOf(service).flatMap((given): (SourceChange & { path?: string })[] => {
+      const mount = { service: service.name, target: given.target };
+      const guard = guardFor(mount, guards);
+      const flag = entryFor(mount, sources.choices);
+      if (guard === undefined || flag?.keeps === false) return [];
+      const path = entryFor(mount, sources.localMounts)?.path;
+      const key = path === undefined ? sourceKey(given) : `${isAtHome ? "real" : "copy"}:${path}`;
+      if (key === sourceKey(guard.mount!)) return [];
+      if (flag !== undefined) flag.replaced = key;
+      return [{
+        ...mount,
+        guard,
+        given,
+        path,
+        choice: flag || guard.aliases.includes(key) ? "keep" : undefined,
+      }];
+    })
+  );
+  const chosen = candidates.filter(({ choice }) => choice === "keep");
+  // The choice for a folder holds for the other mounts in it.
+  const kept = candidates.filter(({ choice, path, guard }) =>
+    choice === "keep" ||
+    chosen.some((outer) =>
+      outer.guard.mount!.source === guard.mount!.source && path && outer.path &&
+      pathBelow(path, outer.path) !== undefined
+    )
+  );
+  return {
+    services: services.map((each) =>
+      withKeptSources(each, kept.filter(({ service }) => service === each.name))
+    ),
+    sources,
+    lines: Array.from(
+      Map.groupBy(chosen.filter(({ path }) => path), ({ path }) => path),
+      ([path, mounts]) =>
+        `${path} is not used: the volume ${mounts[0].guard.mount!.source} is kept instead, until ${
+          flagsFor(mounts, "switch")
+        }`,
+    ),
+  };
+}
