@@ -31,18 +31,21 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   for (const { dataDir } of nodes) {
     stack.defer(async () => void await Array.fromAsync(releasePlaces(dataDir)));
   }
+  let files: Record<string, string> = {};
   const cli = async (line: string, { node = n1, at = ".", code = 0, answer = "" } = {}) => {
     const { running, dataDir } = node;
-    const { out, err, ...result } = await runCli(line.split(" "), {
+    const world = {
       env: {
         HYPERCORE_API: `127.0.0.1:${running.apiAddress.port}`,
         HYPERCORE_DATA_DIR: dataDir,
         HOME: `${dir}/home`,
       },
-      files: { [`${dataDir}/token`]: "root" },
+      files: { ...files, [`${dataDir}/token`]: "root" },
       cwd: `${dir}/${at}`,
       ...answer && { terminal: true, stdin: new Blob([answer]).stream() },
-    });
+    };
+    const { out, err, ...result } = await runCli(line.split(" "), world);
+    files = world.files;
     assert.equal(result.code, code, out + err);
     await untilRecordsAgree(nodes);
     return out + err;
@@ -88,6 +91,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       /missing: \S+second\/data, whose files are at n1:\S+first\/data/,
     );
     assert.match(await cli("up -d", { at: "first", code: 1 }), /its home is \S+second on n2/);
+    assert.match(await cli("-p second up -d --yes", { node: n2, at: "second", code: 1 }), /-p blog/);
     write(`${dir}/second/data/.gitkeep`, "");
     assert.match(
       await cli("up -d --yes", { node: n2, at: "second", code: 1 }),

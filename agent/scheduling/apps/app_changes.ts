@@ -321,8 +321,12 @@ export class AppChanges {
   /** Returns the copies and backups that the next deployment of an application has if it gives none. */
   protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
     const before = baseOf(this.#current(name, `deploy "${name.slice(0, 64)}"`));
+    // The client asks while the paths in covered folders are still bind mounts.
+    const covered = this.#options.store.folders(name).rootMounts
+      .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
+    const volumes = [...undeclared.volumes, ...covered.map(({ mount }) => mount!.source)];
     return {
-      copies: new AppCopies(name, this.#options).remembered(before, undeclared),
+      copies: new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
       backup: before?.backup,
     };
   }

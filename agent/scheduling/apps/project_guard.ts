@@ -57,6 +57,13 @@ export class ProjectGuard {
     });
     if (problem !== undefined) throw refusal(action, "precondition", problem);
     if (home !== undefined || trustsTokens !== undefined) requireRoot(client, action);
+    // The name of a new home's folder would start another application, without the data.
+    for (const [owner, other] of folders.home === undefined ? store.allFolders() : []) {
+      const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
+      if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
+        throw refusal(action, "precondition", `this folder is the new home of "${owner}"; add -p ${owner}`);
+      }
+    }
   }
 
   /** Returns the record after a deployment. `services` are all that the application then has, with their final mounts. */

@@ -10,6 +10,9 @@ import { ask, type Paragraph } from "./question.ts";
 import { realPath } from "../../compose/reaches.ts";
 import { CommandError } from "../../exit.ts";
 
+/** Key of a folder into which the user has checked the application out. That chooses its name, as `-p` does. */
+const CHECKED_OUT = "checkout";
+
 /** Something that a deployment reaches outside its project or application. */
 export interface PlannedReach extends Reach {
   /** Whether the user has not allowed it before. */
@@ -36,7 +39,8 @@ export class Consent {
   static async of({ project, api, io }: { project: Project; api: Api; io: Io }): Promise<Consent> {
     const given = await readConsent(project, io);
     const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
-    const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
+    const doubted = given.has(CHECKED_OUT) ? [] : project.ownIfNew.filter(isNew);
+    const reaches = [...await existing(doubted, api), ...project.reaches];
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
 
@@ -106,17 +110,33 @@ export class Consent {
   async remember(io: Io): Promise<void> {
     const { folder, application, reaches, ownIfNew } = this.project;
     const allowed = [...new Set([...this.given, ...[...reaches, ...ownIfNew].flatMap(keysOf)])];
-    if (allowed.length === this.given.size) return;
-    try {
-      const path = statePath(this.project, { kind: "consent", io });
-      if (path === undefined) throw new Error("HOME is not set");
-      await io.writePrivateFile(
-        path,
-        `${JSON.stringify({ folder, application: application.name, allowed }, null, 2)}\n`,
-      );
-    } catch (error) {
-      await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
-    }
+    if (allowed.length > this.given.size) await writeConsent(allowed, { folder, application, io });
+  }
+}
+
+/** Stores that the files of a folder may name an application, and use its volumes and networks. If that fails, prints a note. */
+export async function rememberCheckout(
+  name: string,
+  { folder, io }: { folder: string; io: Io },
+): Promise<void> {
+  const project = { folder, application: { name } };
+  const allowed = (await readConsent(project, io)).add(CHECKED_OUT).add(keyOf({ kind: "application", name }));
+  await writeConsent([...allowed], { ...project, io });
+}
+
+async function writeConsent(
+  allowed: readonly string[],
+  { folder, application, io }: ProjectKey & { io: Io },
+): Promise<void> {
+  try {
+    const path = statePath({ folder, application }, { kind: "consent", io });
+    if (path === undefined) throw new Error("HOME is not set");
+    await io.writePrivateFile(
+      path,
+      `${JSON.stringify({ folder, application: application.name, allowed }, null, 2)}\n`,
+    );
+  } catch (error) {
+    await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
   }
 }
 

@@ -112,8 +112,10 @@ export function parseApplicationName(text: string): string {
   );
 }
 
-/** Derives an application's name from the name of a folder; empty if no valid characters remain. */
+/** Derives an application's name from the name of a folder; empty if no valid characters remain. A covered folder keeps its application at any path. */
 export function nameOfFolder(folder: string): string {
+  const covered = foldersInPlace().find(({ path }) => path === folder);
+  if (covered !== undefined) return covered.application;
   return normalizedName(normalizedName(basename(folder)).slice(0, MAX_NAME_LENGTH));
 }
 

@@ -14,8 +14,7 @@ import { postgresImage } from "../../support/postgres.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
 
-const COMPOSE = `name: shop
-services:
+const COMPOSE = `services:
   db:
     image: postgres:17
     restart: unless-stopped
@@ -67,14 +66,14 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
   await Deno.writeTextFile(`${dir}/origin/compose.yaml`, COMPOSE);
   await typed(
     first,
-    `cd ${dir}/origin; git init; printf 'db*\\nexport\\n' >.gitignore; git add .; ${GIT} commit -m first`,
+    `cd ${dir}/origin; git init -q; printf 'db*\\nexport\\n' >.gitignore; git add .; ${GIT} commit -m first`,
   );
   let second: DiskNode;
 
   await chapter("the owner dumps, sets the data aside, starts afresh and loads the dump", async () => {
     await typed(first, `git clone ${dir}/origin /srv/shop; cd /srv/shop; hypercore up -d --yes --copies 2`);
     await sql(first, "create table orders (id int); insert into orders values (1)");
-    await typed(
+    const plan = await typed(
       first,
       `cd /srv/shop
       hypercore exec -T db pg_dump -f /export/dump.sql
@@ -82,6 +81,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
       mv db db.old
       hypercore up -d`,
     );
+    assert.match(plan, /\.\/db .* mirrored, 2 copies/);
     await assert.rejects(orders(first), /"orders" does not exist/);
     await typed(first, "cd /srv/shop; hypercore exec -T db psql <export/dump.sql; rm -r db.old");
     await sql(first, "insert into orders values (2)");

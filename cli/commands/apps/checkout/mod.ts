@@ -52,7 +52,7 @@ export async function checkout(
     .map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word));
   lines.push(
     kept === undefined
-      ? `go on there with: hypercore ${[...flags, home?.isCovered ? "up" : "deploy --no-build"].join(" ")}`
+      ? `go on there with: hypercore ${[...flags, home?.isCovered ? "up" : "up --no-build"].join(" ")}`
       : `its home stays ${kept.folder} on ${kept.node}; "hypercore checkout ${application} FOLDER", as root on a node, moves that`,
   );
   await io.out(formatLines(lines));

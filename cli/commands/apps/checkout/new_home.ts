@@ -18,6 +18,7 @@ import { MOVING, readOperations, showProgress } from "../../../client/operations
 import { enteredFolder } from "../../../compose/in_place.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
+import { rememberCheckout } from "../consent.ts";
 import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts";
 import { lacksFiles } from "../mounts/left_files.ts";
 import type { Checkout } from "./stored_files.ts";
@@ -97,6 +98,7 @@ export async function takeHome(
   await api.client(AppService).getProject({ application, homeFolder: folder }, interrupt.callOptions).catch(
     fail,
   );
+  await rememberCheckout(application, { folder, io: checkout.io });
   for (const { path, isShared } of mounts) {
     // As in Docker, only root gets to the files of a volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
