@@ -77,6 +77,9 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
     await cli(["down"]);
     await shop.compose("up", "--detach");
     assert.deepEqual(await shop.containers(), ["db running always"]);
+    await cli([...UP, "--from-docker"]);
+    await assertBlocked("start", "up --detach");
+    await cli(["down"]);
     await shop.compose("down");
   });
 

@@ -1,5 +1,6 @@
 /** The steps of `deploy --from-docker`, in their order. They only read Docker's volumes and images, and throw {@linkcode CommandError}. */
 
+import { dataPaths } from "../../../../agent/spec/folders.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
@@ -30,6 +31,7 @@ export async function noteBarriers(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
     const { move: { project, docker }, cover, journal } = each;
     const live = [
+      ...each.project.application.services.flatMap(({ template }) => dataPaths(template!)),
       ...each.project.inPlace.map(({ path }) => path),
       ...all.flatMap(({ cover }) => pathsOf(cover)),
     ];
