@@ -6,10 +6,9 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { Consent } from "./consent.ts";
-import { selectServices } from "./deploy.ts";
 import { NotePrinter } from "./notes.ts";
 import { build } from "./prepare.ts";
-import { readProject } from "./read_project.ts";
+import { readProject, selectServices } from "./read_project.ts";
 
 /** What a build can reach outside its project. The rest needs consent only once a service runs. */
 const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];

@@ -2,14 +2,12 @@ import type { IdMaps } from "../../../agent/node/root_access.ts";
 import type { DeployRequest, GetFoldersResponse, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
-import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import type { Journal } from "./journal/changes.ts";
 import type { NotePrinter } from "./notes.ts";
-import type { Paragraph } from "./question.ts";
 
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
@@ -78,28 +76,6 @@ export type Mounting = Omit<Deployment, "isDryRun" | "notes" | "journal">;
 
 /** What selects the files of a project. */
 export type ProjectSource = Pick<Deployment, "options" | "io">;
-
-/**
- * What one feature adds to a deployment. Planning it changes nothing, and throws for what cannot work. Each method is called on all
- * tasks of all projects before the next one, in the order below. What must be undone even if the command dies belongs in the journal.
- */
-export interface DeployTask {
-  paragraph?: Paragraph;
-  /** Fields for the result of `--json`. */
-  json?: Record<string, unknown>;
-  /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */
-  request?: DeployFields;
-  /** Acts on the user's consent, before the agent validates the application and images are built. */
-  accept?(): Promise<void>;
-  /** Tells the cluster which volumes the following steps fill. */
-  record?(interrupt: Interrupt): Promise<void>;
-  /** Does what takes long and needs no downtime, after the builds. */
-  prepare?(): Promise<void>;
-  /** Runs after all rollouts have succeeded. */
-  finish?(): Promise<void>;
-  /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */
-  undo?(): Promise<void>;
-}
 
 export type DeployFields = Partial<
   Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">

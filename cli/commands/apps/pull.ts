@@ -6,8 +6,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
-import { selectServices } from "./deploy.ts";
-import { readProject } from "./read_project.ts";
+import { readProject, selectServices } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {

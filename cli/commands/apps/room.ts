@@ -9,7 +9,7 @@ export interface NewVolume {
   isDirect?: boolean;
 }
 
-/** The disk space that the tasks of one deployment need together. */
+/** The disk space that the copies of one deployment need together. */
 export class Room {
   readonly #volumes = new Map<string, NewVolume[]>();
 

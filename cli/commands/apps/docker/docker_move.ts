@@ -7,7 +7,7 @@ import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../mounts/covering.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
-import type { Planned } from "../planned.ts";
+import type { Attempt, Planned } from "../planned.ts";
 import { barrierOf } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "./containers.ts";
@@ -43,18 +43,23 @@ export async function noteBarriers(all: readonly Moving[]): Promise<void> {
 }
 
 /** Brings Docker's images into the cluster, and adds their digests to the `TakeOver`. */
-export async function takeImages(moving: Moving, interrupt: Interrupt): Promise<void> {
+export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt): Promise<void> {
   const { move, journal, api, io } = moving;
   const { images } = await api.client(ImageService).listImages({}, { signal: interrupt.signal })
     .catch(api.failure(actionOf(moving), interrupt));
   for (const image of move.images) {
-    const name = await takeImage(image, { digests: move.takeOver.imageDigests, api, interrupt, io });
+    const name = await takeImage(image, {
+      digests: moving.request.takeOver!.imageDigests,
+      api,
+      interrupt,
+      io,
+    });
     if (!images.some((each) => each.name === name)) await journal.add("images", name);
   }
 }
 
 /** Stops Docker's projects, the last one first. Stops none if a plan no longer holds, since the question and the copies take time. */
-export async function stopDocker(all: readonly Moving[], interrupt: Interrupt): Promise<void> {
+export async function stopDocker(all: readonly (Moving & Attempt)[], interrupt: Interrupt): Promise<void> {
   const failure = (moving: Moving) => ({ message }: Error): never => {
     const action = actionOf(moving);
     throw interrupt.error(
@@ -114,7 +119,7 @@ async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
 }
 
 async function stopContainers(
-  moving: Moving,
+  moving: Moving & Attempt,
   { containers, signal }: { containers: DockerContainer[]; signal: AbortSignal },
 ): Promise<void> {
   const { move: { application: { services }, project, proxies, engine }, journal, io } = moving;
@@ -128,6 +133,6 @@ async function stopContainers(
   if (revived !== undefined) {
     throw new CommandError(`something has started ${nameOf(revived)} again; disable that`);
   }
-  readFilledFilesAgain(moving.project.application, moving.mounts.copies);
+  readFilledFilesAgain(moving.request.application!, moving.mounts.copies);
   for (const each of proxies) await stopProject(each.containers, { services: [], engine, journal, signal });
 }

@@ -11,9 +11,10 @@ import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment, DeployTask, ProjectSource } from "../deployment.ts";
+import type { Deployment, ProjectSource } from "../deployment.ts";
 import { pathsOf } from "../mounts/covering.ts";
 import type { Planned } from "../planned.ts";
+import type { Paragraph } from "../question.ts";
 import type { DockerState } from "./engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
@@ -62,7 +63,11 @@ export async function planJointMove(
   checkSharedVolumes(plans, { ...command, docker: found.docker });
   const cuts = planCuts(plans, { ...command, all, docker: found.docker });
   const final = plans.at(-1)!;
-  return plans.with(-1, { ...final, tasks: [...final.tasks, cuts] });
+  return plans.with(-1, {
+    ...final,
+    paragraphs: [...final.paragraphs, cuts.paragraph],
+    json: { ...final.json, ...cuts.json },
+  });
 }
 
 /** Returns a deployment that knows the covered folders and shared volumes of `earlier` ones, as the cluster will report them. */
@@ -173,11 +178,11 @@ function isOnlyTraefik({ containers }: DockerProject): boolean {
   return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
 }
 
-/** Returns the task that says what breaks for those that stay in Docker. Throws {@linkcode UsageError} if something does, and nobody can be asked. */
+/** Says what breaks for those that stay in Docker. Throws {@linkcode UsageError} if something does, and nobody can be asked. */
 function planCuts(
   plans: readonly Planned[],
   command: Deployment & { all: DockerProject[]; docker: DockerState },
-): DeployTask {
+): { paragraph: Paragraph; json: object } {
   const { all, docker, isDryRun, action } = command;
   const moving = { containers: all.flatMap(({ containers }) => containers) };
   const copied = plans.flatMap(copiedPaths);

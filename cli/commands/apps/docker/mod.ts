@@ -12,7 +12,8 @@ import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment, DeployTask } from "../deployment.ts";
+import type { Deployment } from "../deployment.ts";
+import type { Paragraph } from "../question.ts";
 import { bindsOf } from "../mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
@@ -62,22 +63,13 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
   return move;
 }
 
-/** Returns what a move adds to the question, to the result of `--json`, and to the request. */
-export function describeMove(plan: MovePlan): DeployTask {
-  const { takeOver } = plan;
+/** Returns what a move adds to the question, and to the result of `--json`. */
+export function describeMove(plan: MovePlan): { paragraph: Paragraph; json: object } {
   const text = planText(plan);
   const general = commonLines(plan);
-  // Such a service would be refused before its image is there.
-  const neverPulls = plan.images.some(({ services }) =>
-    services.some(({ pullPolicy }) => pullPolicy === "never")
-  );
   return {
     paragraph: { text, general, needsConsent: [text, ...general].some((lines) => /^!/m.test(lines)) },
     json: { fromDocker: planJson(plan) },
-    request: {
-      takeOver,
-      ...neverPulls && { pullPolicy: "missing" },
-    },
   };
 }
 

@@ -1,0 +1,143 @@
+/** The order of the steps that follow the question. What must be undone even if the command dies belongs in the journal. */
+
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { exitCode } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { printForecast } from "../../cluster/check.ts";
+import { awaitCopies } from "../await_copies.ts";
+import { cancelCopy } from "../copy_record.ts";
+import { raiseBarriers } from "../docker/barrier.ts";
+import { isMoving, noteTakeOver, reportMove } from "../docker/docker_move.ts";
+import { takeFirstBackup, volumesToBackUp } from "../first_backup.ts";
+import { offerHttps } from "../https_offer.ts";
+import type { CommandJournal } from "../journal/mod.ts";
+import { undoChanges } from "../journal/undo.ts";
+import { allowPaths, createPaths } from "../mounts/real_paths.ts";
+import { recordProjectFolder } from "../mounts/home.ts";
+import { awaitCovers, withdrawUnusedConsents } from "../mounts/covering.ts";
+import { type Attempt, attemptOf, type Planned } from "../planned.ts";
+import { followRollout } from "../rollout.ts";
+import { showProgress } from "../../../client/operations.ts";
+import { checkAll, fillVolumes } from "./data.ts";
+
+/** Makes a dry run. Returns the exit code. */
+export async function tryOut(plans: readonly Planned[]): Promise<number> {
+  const attempts = plans.map(attemptOf);
+  await checkAll(attempts);
+  return await rollOutAll(attempts);
+}
+
+/** Takes all steps from the consent to the forecast. Returns the exit code. */
+export async function carryOut(plans: readonly Planned[], journal: CommandJournal): Promise<number> {
+  const [{ options, api, io }] = plans;
+  const attempts = plans.map(attemptOf);
+  if (options.fromDocker || plans.some(({ cover }) => cover.stoppedServices.length > 0)) {
+    await journal.begin(plans);
+  }
+  const application = plans.length > 1 ? undefined : plans[0].project.application.name;
+  await using _progress = showProgress(api, { io, application });
+  using copyLocks = new DisposableStack();
+  let code: number = exitCode.failed;
+  try {
+    for (const each of plans) {
+      each.consent.checkLinks(each.action);
+      await each.consent.remember(each.io);
+      await offerHttps(each);
+    }
+    await using allowed = new AsyncDisposableStack();
+    for (const each of plans) allowed.defer(await allowPaths(each.mounts.allowances, each));
+    const checked = await checkAll(attempts);
+    for (const each of plans) await createPaths(each.mounts.missing, each);
+    await fillVolumes(checked, copyLocks);
+    // From here on, replicas that need them may outlast a failure.
+    allowed.move();
+    for (const each of plans) await recordProjectFolder(each);
+    code = await rollOutAll(attempts);
+  } finally {
+    if (code !== exitCode.ok) await undo(attempts, journal);
+  }
+  copyLocks.dispose();
+  if (code === exitCode.ok) {
+    await raiseBarriers(journal.changes.places, io);
+    await finish(plans, journal);
+    for (const deployment of plans) await awaitCopies(deployment);
+  }
+  for (const { project, notes } of plans) {
+    await printForecast(project.application.name, { api, io, notes, hasFailed: code !== exitCode.ok });
+    if (code === exitCode.ok) await notes.remember();
+  }
+  return code;
+}
+
+/** Takes the steps that follow the success of all rollouts. */
+async function finish(plans: readonly Planned[], journal: CommandJournal): Promise<void> {
+  await journal.end("succeeded");
+  for (const each of plans) {
+    if (isMoving(each)) await reportMove(each);
+    const volumes = await volumesToBackUp(each);
+    if (volumes.length > 0) await takeFirstBackup(volumes, each);
+  }
+}
+
+/** Starts again what was stopped, and then deletes the copies. Leaves to the journal's guard what cannot be done yet. */
+async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise<void> {
+  const [deployment] = plans;
+  const { io } = deployment;
+  // A further ctrl-c must not end the command before the services run again.
+  using _ignored = untilInterrupted(io);
+  const outcome = await undoChanges(journal, deployment).catch((error) =>
+    io.err(
+      formatLines([
+        `warning: ${reasonOf(error)}; what was stopped starts again in the background, once that works`,
+      ]),
+    )
+  );
+  if (outcome === "serving") return await finish(plans, journal);
+  // Without an answer of the agent, the move may have succeeded.
+  if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
+  for (const each of plans.toReversed()) {
+    // Without the copy's lock, the consents may be those of another command.
+    if (each.request.application!.sources!.copyId === "") continue;
+    await withdrawUnusedConsents(each).catch(warn(io));
+    await cancelCopy(each.request.application!, each).catch(warn(io));
+  }
+  if (outcome === "undone") await journal.end("failed");
+}
+
+/** Rolls out one application after the other, until one fails. Returns the exit code. */
+async function rollOutAll(plans: readonly Attempt[]): Promise<number> {
+  for (const deployment of plans) {
+    const { project, isDryRun, options, io } = deployment;
+    if (plans.length > 1 && !options.json) await io.out(`${project.application.name}:\n`);
+    if (isMoving(deployment) && !isDryRun) await noteTakeOver(deployment);
+    const code = await rollOut(deployment);
+    if (code !== exitCode.ok) return code;
+    if (!isDryRun) await awaitCovers(deployment);
+  }
+  return exitCode.ok;
+}
+
+/** Calls `AppService.Deploy`, and follows the rollout. Returns the exit code. */
+function rollOut(
+  { project: { application }, request, json, options, isDryRun, action, notes, api, io }: Attempt,
+): Promise<number> {
+  return followRollout({
+    api,
+    application: application.name,
+    action,
+    call: (callOptions) => api.client(AppService).deploy(request, callOptions),
+    json: options.json,
+    notes,
+    isDryRun,
+    isUndone: request.takeOver !== undefined,
+    fields: json,
+  }, io);
+}
+
+/** Returns a handler that prints an error as a warning. */
+export function warn(io: Io): (error: unknown) => Promise<void> {
+  return (error) => io.err(formatLines([`warning: ${reasonOf(error)}`]));
+}

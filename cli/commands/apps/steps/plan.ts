@@ -1,0 +1,119 @@
+/** The steps of a deployment up to its question. They change nothing on any machine. */
+
+import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";
+import type { ComposeApplication } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Note } from "../../../output/notes.ts";
+import { offerBackup } from "../backup_offer.ts";
+import { Consent, statePath } from "../consent.ts";
+import { planCopyRecord } from "../copy_record.ts";
+import type { Deployment } from "../deployment.ts";
+import { DockerEngine } from "../docker/engine.ts";
+import { checkMove, describeMove, planMove } from "../docker/mod.ts";
+import { pathsInDocker } from "../docker/other_projects.ts";
+import type { MovePlan } from "../docker/plan.ts";
+import type { JointMove } from "../docker/survey.ts";
+import type { CommandJournal } from "../journal/mod.ts";
+import { chooseKind } from "../mounts/choice.ts";
+import { pathsParagraph, shownPaths } from "../mounts/plan_text.ts";
+import { checkProjectFolder, planHome } from "../mounts/home.ts";
+import { confirmGrants, confirmReverts } from "../mounts/home_questions.ts";
+import { knownFolders } from "../mounts/known_folders.ts";
+import { planMounts } from "../mounts/mod.ts";
+import type { Planned } from "../planned.ts";
+import { NotePrinter } from "../notes.ts";
+import { ask, textOf } from "../question.ts";
+
+export async function deploymentOf(
+  project: ComposeApplication,
+  command: Pick<Deployment, "services" | "recreated" | "options" | "api" | "io"> & {
+    journal: CommandJournal;
+  },
+): Promise<Deployment> {
+  const { options, journal, api, io } = command;
+  const { name } = project.application;
+  const isDryRun = options.dryRun === true;
+  const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
+  const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
+  const action = `Cannot deploy "${name}"`;
+  if (options.fromDocker) checkMove({ ...command, project });
+  if (!isDryRun) await journal.awaitEarlier(name);
+  const known = await knownFolders(project, { api, action });
+  const kind = chooseKind({ ...command, project, known, action });
+  project.application.wantsCopies = kind.options.inPlace === false;
+  project.application.home = planHome({ ...command, ...kind, project, known, action });
+  project.application.trustsTokens = options.trustTokens;
+  const outdated = outdatedProblem(known.folders);
+  if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
+  const deployment = { ...command, ...kind, project, known, isDryRun, action, notes };
+  return {
+    ...deployment,
+    options: { ...kind.options, backup: options.backup ?? await offerBackup(deployment) },
+  };
+}
+
+/** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
+export async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned> {
+  const { project, options, notes } = deployment;
+  const { application } = project;
+  const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
+  const kept = declaring.map(({ name }): Note => ({
+    kind: "warning",
+    text: `${name} ignores --backup, because it sets x-hypercore.backup`,
+    merging: {
+      subject: name,
+      sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
+    },
+  }));
+  const { mounts, cover } = await planMounts({
+    ...deployment,
+    pathsInDocker: () => pathsInDocker(deployment, joint),
+  });
+  await notes.print([...project.notes, ...kept]);
+  const move = await planDocker(deployment, joint);
+  if (options.build === false) project.builds = [];
+  checkProjectFolder(deployment);
+  const consent = await Consent.of(deployment);
+  consent.refuseBlindYes(deployment);
+  const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
+  await confirmReverts(deployment);
+  await confirmGrants(consent, deployment);
+  const copying = planCopyRecord(mounts.unfilled, deployment);
+  const moving = move && describeMove(move);
+  const showsReaches = consent.isNeeded || options.verbose || options.dryRun;
+  const paragraphs = [
+    showsReaches ? consent.paragraphBesidePaths : undefined,
+    copying,
+    pathsParagraph(paths, project),
+    cover.paragraph,
+    mounts.sharing,
+    moving?.paragraph,
+  ].filter((each) => each !== undefined);
+  const json = {
+    ...consent.reaches.length > 0 && { reaches: consent.reaches },
+    ...paths.length > 0 && { paths },
+    ...moving?.json,
+  };
+  return { ...deployment, consent, mounts, cover, move, paragraphs, json };
+}
+
+/** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
+async function planDocker(deployment: Deployment, joint?: JointMove): Promise<MovePlan | undefined> {
+  const { options: { fromDocker }, io } = deployment;
+  if (joint) return await planMove(deployment, joint);
+  const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
+  if (engine !== undefined) await (await import("../docker/notice.ts")).noticeDockerData(deployment, engine);
+  return undefined;
+}
+
+/** Asks the one question if a plan needs consent. Otherwise only prints the plans. */
+export async function confirm(plans: readonly Planned[], deployment: Deployment): Promise<void> {
+  const { options, isDryRun, io } = deployment;
+  const paragraphs = plans.flatMap(({ project, paragraphs }) => [
+    ...plans.length > 1 ? [{ text: `${project.application.name}:\n`, needsConsent: false }] : [],
+    ...paragraphs,
+  ]);
+  if (paragraphs.some(({ needsConsent }) => needsConsent) && !isDryRun && !options.yes) {
+    await ask(paragraphs, deployment);
+  } else if (!options.json) await io.out(textOf(paragraphs));
+}
