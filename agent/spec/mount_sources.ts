@@ -73,7 +73,7 @@ export function pathBelow(path: string, outer: string): string | undefined {
 }
 
 /** Returns the folders of the project whose current data is in filled volumes, the innermost first. */
-export function filledFolders({ origins, mounts }: AppFolders): VolumeOrigin[] {
+function filledFolders({ origins, mounts }: AppFolders): VolumeOrigin[] {
   return origins.filter(({ kind, volume }) =>
     kind === "project" && mounts.some(({ mount }) => mount!.source === volume && mount!.subpath === "")
   ).sort((a, b) => b.path.length - a.path.length);

@@ -104,7 +104,9 @@ export function namePart(text: string): string {
 }
 
 function pathParts(path: string): string {
-  return path.split("/").filter(Boolean).map((name) => name === ".." ? "parent--folder" : namePart(name))
+  return path.split("/").filter((name) => !["", "."].includes(name)).map((name) =>
+    name === ".." ? "parent--folder" : namePart(name)
+  )
     .join(".");
 }
 

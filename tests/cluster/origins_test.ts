@@ -234,6 +234,8 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     write(`${dir}/web/rows`, "written");
     define("web", "./conf:/conf", "./rows:/rows:ro");
     assert.match(await cli("up", { ...web, ...refused }), /db:\/rows has its data in/);
+    define("web", ".:/app");
+    assert.match(await cli("up", { ...web, ...refused }), /partly in the volume web\.rows/);
     define("web", "./conf:/conf:ro", "./rows:/rows");
     for (const line of ["up", "up", "rollback", "down"]) await cli(line, web);
   });

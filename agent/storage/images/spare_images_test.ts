@@ -76,6 +76,12 @@ Deno.test("a few nodes keep a loaded image, and another one replaces a failed ke
   assert.deepEqual(await after(SPARE_AGAIN_MS), [...keepers.slice(1), ...successors].sort());
 });
 
+Deno.test("a few nodes keep a mounted image, also if a registry has the workload's own", async () => {
+  const mounts = [{ type: "image", source: "files@sent" }];
+  const { after } = await scene(8, [{ ...REPLICA, imageRef: "pulled:1", mounts }]);
+  assert.deepEqual((await after(0)).map((line) => line.split(" ")[1]), Array(IMAGE_HOLDERS).fill("sent"));
+});
+
 Deno.test("only nodes with the architecture of an image keep it", async () => {
   const { nodes, after } = await scene(8, [REPLICA]);
   for (const { member } of nodes.slice(2)) member.tags[TAG.arch] = "arm64";

@@ -49,18 +49,17 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
     });
 
   const planned = await deploy("--dry-run", "--verbose");
-  assert.deepEqual([planned.code, planned.out], [0, "+ web  create\n"]);
-  assert.match(
-    planned.err,
-    /compose\.yaml:6:.*it is kept in a volume, which is filled from the folder/,
-  );
+  assert.deepEqual([planned.code, planned.out], [
+    0,
+    "  ./pages  web  rw  15 B  fills a volume once; not mirrored\n+ web  create\n",
+  ]);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1"]);
 
   const deployed = await deploy("--json");
   assert.equal(JSON.parse(deployed.out).revision, 1, deployed.err);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1", "import shop.pages n2", "deploy shop nginx:1"]);
-  assert.doesNotMatch((await deploy()).err, /creating/);
-  assert.deepEqual(calls, ["check shop nginx:1", "deploy shop nginx:1"]);
+  assert.match((await deploy()).err, /fills its volume only once/, "this agent has not kept the digest");
+  assert.deepEqual(calls, []);
 
   await Deno.writeTextFile(`${dir}/compose.yaml`, "services: {web: {image: nginx, prots: []}}");
   const refused = await deploy();

@@ -40,9 +40,9 @@ export async function withoutUnwrittenFiles(
   const used = placedMounts([...services, ...others]).map(({ mount }) => mount.source);
   const mounts = await Promise.all(folders.mounts.map(async (guard) => {
     const { source: volume, subpath: path, noCopy } = guard.mount!;
-    // Folders and large files are mounted with `noCopy`, and Docker's volumes have an origin.
+    // Folders and large files are mounted with `noCopy`.
     const isSmallFile = volume === guard.volume && path !== "" && !noCopy &&
-      !folders.origins.some((each) => each.volume === volume);
+      !folders.origins.some((each) => each.volume === volume && each.kind === "docker");
     if (!isSmallFile || used.includes(volume)) return guard;
     return await inspectFile({ volume, path }, call).then(
       ({ isWritten }) => isWritten ? guard : [],

@@ -16,7 +16,7 @@ import {
   outdatedProblem,
   type Proposal,
   requireCompleteCopies,
-  requireInnerFolders,
+  requireInnerPaths,
   requireSentFiles,
   withChosenSources,
 } from "./mount_rules.ts";
@@ -62,7 +62,7 @@ export class DataGuard {
     };
     const services = withChosenSources(asked, present);
     const proposal = { ...asked, services };
-    requireInnerFolders(proposal, present);
+    requireInnerPaths(proposal, present);
     requireSentFiles(proposal, present);
     requireCompleteCopies(proposal);
     requireCompleteVolumes(services.flatMap(({ template }) => requestedVolumes(template!)), {

@@ -12,7 +12,6 @@ import {
 import { denied, type Scope } from "../../../rpc/scope.ts";
 import {
   entryFor,
-  filledFolders,
   flagsFor,
   guardFor,
   isFilledVolume,
@@ -128,8 +127,8 @@ export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMov
     (kind === "docker" && (abandonsMove || copies.some((each) => each.kind === "docker")));
 }
 
-/** Throws `precondition` if a service would give up a filled folder for a new mount around it, which lacks that data. */
-export function requireInnerFolders(
+/** Throws `precondition` if a service would give up a filled path for a new mount around it, which lacks that data. */
+export function requireInnerPaths(
   { services, folders, sources, action }: Proposal,
   present: readonly Service[],
 ): void {
@@ -138,7 +137,7 @@ export function requireInnerFolders(
     entryFor(each, mounts)?.mount.readOnly === false && !isSwitched(each, sources) &&
     !entryFor(each, placedMounts(present)) && !guardFor(each, folders.mounts)
   );
-  for (const { path, volume } of filledFolders(folders)) {
+  for (const { path, volume } of folders.origins.filter(({ kind }) => kind === "project")) {
     for (const outer of added.filter((each) => pathBelow(path, each.path))) {
       const { service } = outer;
       const target = folders.mounts.find((each) => each.service === service && each.mount!.source === volume)

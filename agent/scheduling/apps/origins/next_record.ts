@@ -14,6 +14,7 @@ import { entryFor, isFilledVolume, isFolderVolume, mountName } from "../../../sp
 import { refusal } from "../check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "./present_data.ts";
+import { projectVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 
 /** Maximum number of a mount's aliases. The newest stay. */
 const MAX_ALIASES = 8;
@@ -66,7 +67,7 @@ export function nextRecord(proposal: Proposal, present: readonly Service[]): App
   return { ...folders, origins, mounts, copyId: sources.copyId === "" ? folders.copyId : "" };
 }
 
-/** Completes the copies. A filled folder gets its latest path, also if it has begun empty. */
+/** Completes the copies. A filled volume gets its latest path, also if it has begun empty. */
 function nextOrigins({ application, services, sources, folders }: Proposal): VolumeOrigin[] {
   const mounts = placedMounts(services);
   const isMounted = (volume: string) => mounts.some(({ mount }) => mount.source === volume);
@@ -76,7 +77,8 @@ function nextOrigins({ application, services, sources, folders }: Proposal): Vol
   ].map((each) => [each.volume, each]));
   for (const local of sources.localMounts) {
     const { source: volume = "", subpath } = entryFor(local, mounts)?.mount ?? {};
-    if (subpath !== "" || !isFilledVolume(volume, { ...folders, application })) continue;
+    const isWhole = subpath === "" || volume === projectVolumeName(application, local.path);
+    if (!isWhole || !isFilledVolume(volume, { ...folders, application })) continue;
     const origin = origins.get(volume) ?? create(VolumeOriginSchema, { volume, kind: "project" });
     origins.set(volume, { ...origin, path: local.path });
   }

@@ -174,7 +174,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   const [outer] = rows.filter(({ kind, facts }) => kind === "filled" && isWithin(realPath, facts!.realPath))
     .sort((a, b) => a.facts!.realPath.length - b.facts!.realPath.length);
   const label = labelOf(outer, project);
-  const volume = projectVolumeName(project.application.name, label.replace(/^\.(\/|$)/, ""));
+  const volume = projectVolumeName(project.application.name, label);
   const filled = { volume, label, path: outer.facts!.realPath, mount: outer.mounts[0] };
   if (service.isGlobal && hasFiles(filled.path)) {
     throw new Error(
