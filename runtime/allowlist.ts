@@ -22,7 +22,7 @@ export interface AllowlistOptions {
 }
 
 /** Name of the file with the entries, in the data directory. */
-const ALLOWLIST_FILE = "allowed";
+export const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";

@@ -3,6 +3,7 @@
 import {
   allowedPath,
   Allowlist,
+  ALLOWLIST_FILE,
   entryFor,
   opensFolder,
   parseAllowance,
@@ -15,7 +16,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedFolder, follow } from "../../runtime/volumes/node_paths.ts";
 
-export { parseAllowance, projectOf, splitEntry };
+export { ALLOWLIST_FILE, parseAllowance, projectOf, splitEntry };
 
 /** The allowlist after a change, and what the operator should know about that. */
 export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };

@@ -105,6 +105,17 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       assert.match(await call("AppService/Deploy", { ...admin, application: other }), /mounts more/);
       await refused(`spawn web:1 --volume ${source}:/a:ro`, /closed to tokens/, admin);
     }
+    const volumes = [{ path: "~/later", volume: "later.mine" }];
+    const planted = { ...application("later"), folders: { volumes } };
+    assert.match(await call("AppService/Deploy", { ...admin, application: planted }), /only root/);
+    const request = {
+      imageRef: "web:1",
+      files: [{ record: `content/shop/${"0".repeat(32)}`, target: "/a" }],
+    };
+    assert.match(
+      await call("ScheduleService/Create", { ...operator, cron: "* * * * *", request }),
+      /closed to tokens/,
+    );
     await cli("node disallow app:other:~");
   });
 

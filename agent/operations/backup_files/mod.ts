@@ -17,7 +17,7 @@ import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { checkMountRole } from "../../scheduling/apps/token_mounts.ts";
+import { checkMountRole } from "../../scheduling/apps/home/token_mounts.ts";
 import { nearest } from "../../spec/folder_volumes.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { type AccessRule, clientApi } from "../../rpc/access.ts";

@@ -21,7 +21,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { contentKeyAfter } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
-import { checkEntry } from "./token_mounts.ts";
+import { checkEntry } from "./home/token_mounts.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";
 import { usesDefaultHostname } from "./core/host_names.ts";
 

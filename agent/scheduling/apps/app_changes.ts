@@ -76,15 +76,15 @@ import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, meets, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
-import { updatedImages, withPresentImages } from "./core/updated_images.ts";
+import { updatedImages, withPresentImages } from "./home/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
-import { ProjectGuard, requireRoot } from "./project_guard.ts";
-import { checkEntry } from "./token_mounts.ts";
+import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
+import { checkEntry } from "./home/token_mounts.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -353,7 +353,10 @@ export class AppChanges {
       return {
         services,
         sources: create(MountSourcesSchema, { choices }),
-        project: earlier.project,
+        // A token may have stored the earlier files, which `checkout` would then bring to a new home.
+        project: isAdmin(options.client) || !this.#options.store.folders(name).home
+          ? earlier.project
+          : undefined,
         cause: `rollback to ${earlier.number}`,
       };
     });

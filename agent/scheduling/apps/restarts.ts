@@ -9,7 +9,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { type AppChanges, type ChangeOptions, findService } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
-import { checkEntry } from "./token_mounts.ts";
+import { checkEntry } from "./home/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
 import { observe, type Observed, troublesOf } from "./core/troubles.ts";

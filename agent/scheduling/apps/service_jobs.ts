@@ -38,7 +38,7 @@ import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import { nameOf } from "./origins/present_data.ts";
-import { ProjectGuard } from "./project_guard.ts";
+import { ProjectGuard } from "./home/project_guard.ts";
 import { jobName } from "../../spec/replica_name.ts";
 
 export interface ServiceJobsOptions extends AppFoldersOptions {

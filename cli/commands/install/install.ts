@@ -1,6 +1,7 @@
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import { ALLOWLIST_FILE } from "../../../agent/node/allowances.ts";
 import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts";
 import { TRIAL_TIMEOUT_MS } from "../../../agent/operations/trial/mod.ts";
 import {
@@ -113,6 +114,8 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: agent });
   const files = [...installedFiles(options, flags), ...await networkManagerFiles(machine)];
+  // With it comes the data directory, so that `node allow` works before the first start.
+  files.push({ path: `${agent.dataDir}/${ALLOWLIST_FILE}`, text: "", isSettings: true });
   const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,

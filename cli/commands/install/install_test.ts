@@ -531,5 +531,5 @@ Deno.test("systemd is told when the agent is ready, also at an abstract address"
 Deno.test("an installation opens no folder to workloads", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
-  assert.throws(() => Deno.statSync(`${machine.root}/var/lib/hypercore/allowed`), Deno.errors.NotFound);
+  assert.equal(machine.read("/var/lib/hypercore/allowed"), "");
 });

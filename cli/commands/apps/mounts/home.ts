@@ -6,7 +6,7 @@ import { create } from "@bufbuild/protobuf";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { controlsProject, homeProblem, realPathOf } from "../../../../agent/spec/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
-import { isWithin } from "../../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";

@@ -2,7 +2,7 @@
 
 import { mountName } from "../../../../agent/spec/mount_sources.ts";
 import { controlsProject, realPathOf } from "../../../../agent/spec/project_home.ts";
-import { isWithin } from "../../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";

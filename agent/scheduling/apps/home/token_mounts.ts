@@ -4,18 +4,18 @@
  */
 
 import { posix } from "node:path";
-import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isOfCoveredFolder } from "../../../runtime/volumes/generated_names.ts";
-import { isPublicPath } from "../../../runtime/volumes/names.ts";
-import { isAdmin, isRoot, type Principal } from "../../rpc/principal.ts";
-import { overlaps } from "../../spec/folders.ts";
-import { mountName } from "../../spec/mount_sources.ts";
-import { controlsProject, realPathOf } from "../../spec/project_home.ts";
-import { owningApplication } from "../../spec/replica_name.ts";
-import type { AppStore } from "./app_store.ts";
-import { refusal } from "./check_application.ts";
+import type { Mount, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isPublicPath } from "../../../../runtime/volumes/names.ts";
+import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
+import { overlaps } from "../../../spec/folders.ts";
+import { mountName } from "../../../spec/mount_sources.ts";
+import { controlsProject, realPathOf } from "../../../spec/project_home.ts";
+import { owningApplication } from "../../../spec/replica_name.ts";
+import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
 
 /** Matches the paths with a link of the kernel that can lead anywhere, such as /proc/1/root. */
 const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
@@ -33,14 +33,15 @@ export function checkMounts(
   services: readonly Service[],
   { store, folders, action }: { store: Store; folders: AppFolders; action: string },
 ): void {
-  const all = [folders, ...store.allFolders().values()];
+  const byName = store.allFolders();
+  const all = [folders, ...byName.values()];
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
       // Any other path could be a link to one that is still allowed.
       (reachesProject(mount, all) || (folders.hadRealPaths && isOfNode(mount, folders))) &&
       !granted.some((each) => isGrantedBy(mount, { granted: each, folders }))
-    );
+    ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
     const subject = mountName({ service: name, target: excess.target });
     throw refusal(
@@ -52,13 +53,18 @@ export function checkMounts(
 }
 
 /** Throws `denied` if a token's workload or schedule, which belongs to no application, mounts anything of a project. */
-export function checkSpawn({ mounts }: Pick<VmSpawnRequest, "mounts">, { store, client }: Asking): void {
-  if (isRoot(client) || mounts.length === 0) return;
-  const all = [...store.allFolders().values()];
-  const found = mounts.find((mount) => reachesProject(mount, all));
+export function checkSpawn(
+  { mounts, files }: Pick<VmSpawnRequest, "mounts" | "files">,
+  { store, client }: Asking,
+): void {
+  if (isRoot(client) || mounts.length + files.length === 0) return;
+  const byName = store.allFolders();
+  const all = [...byName.values()];
+  const found = mounts.find((mount) => reachesProject(mount, all))?.source ??
+    files.find(({ record }) => isCopyOfHome(record, byName))?.record;
   if (found === undefined) return;
   throw refusal(
-    `use "${found.source.slice(0, 256)}"`,
+    `use "${found.slice(0, 256)}"`,
     "denied",
     "it has files of a project, which are closed to tokens; run this as root on the node",
   );
@@ -100,7 +106,7 @@ export function checkEntry(
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );
-  checkSpawn({ mounts: further }, { store, client });
+  checkSpawn({ mounts: further, files: [] }, { store, client });
 }
 
 /** Returns all that a workload may mount. Of a large request, nodes publish only one mount of each kind, without its target. */
@@ -130,6 +136,12 @@ function reachesProject(mount: Mount, all: readonly AppFolders[]): boolean {
   const path = posix.resolve("/", mount.source);
   return all.flatMap(({ volumes, home }) => volumes.map(({ path }) => path).concat(home?.folder ?? []))
     .some((folder) => overlaps(path, folder) || PROCESS_LINK.test(path));
+}
+
+/** Reports whether a record has files of a project with a home, such as the copy of a small read-only path. */
+function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boolean {
+  const [kind, application] = record.split("/");
+  return kind === "content" && all.get(application)?.home !== undefined;
 }
 
 /** Reports whether a mount gives no more than another one. A path inside that could be one that the deployment hides. */

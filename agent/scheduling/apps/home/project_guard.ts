@@ -5,14 +5,14 @@ import {
   type Application,
   type Service,
   ServiceMountSchema,
-} from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
-import { isRoot, type Principal } from "../../rpc/principal.ts";
-import { namedNode } from "../../spec/folders.ts";
-import { mountName } from "../../spec/mount_sources.ts";
-import { homeProblem, type HomeRequest, isOfProject, projectMounts } from "../../spec/project_home.ts";
-import type { AppStore } from "./app_store.ts";
-import { refusal } from "./check_application.ts";
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isWithin } from "../../../../runtime/volumes/names.ts";
+import { isRoot, type Principal } from "../../../rpc/principal.ts";
+import { namedNode } from "../../../spec/folders.ts";
+import { mountName } from "../../../spec/mount_sources.ts";
+import { homeProblem, type HomeRequest, isOfProject, projectMounts } from "../../../spec/project_home.ts";
+import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
 import { checkMountRole, checkMounts, isOfNode } from "./token_mounts.ts";
 
 export interface ProjectGuardOptions {
@@ -40,7 +40,7 @@ export class ProjectGuard {
 
   /** Throws `precondition` unless a deployment or job comes from the application's home, or root may leave that. */
   requireHome(
-    { name, services, home, sources, trustsTokens }: Application,
+    { name, services, home, sources, trustsTokens, folders: given }: Application,
     { folders, client, action, kept, isJob }: Asking & Pick<HomeRequest, "kept" | "isJob">,
   ): void {
     const { store, nodeId } = this.#options;
@@ -56,7 +56,9 @@ export class ProjectGuard {
       exists: existsSync,
     });
     if (problem !== undefined) throw refusal(action, "precondition", problem);
-    if (home !== undefined || trustsTokens !== undefined) requireRoot(client, action);
+    if (home !== undefined || trustsTokens !== undefined || given?.volumes.length) {
+      requireRoot(client, action);
+    }
     // The name of a new home's folder would start another application, without the data.
     for (const [owner, other] of folders.home === undefined ? store.allFolders() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
