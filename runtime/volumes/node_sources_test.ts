@@ -33,7 +33,7 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
   });
   await t.step("neither a link nor .. leads out of what is allowed, nor into the agent's files", async () => {
     for (const path of [`${dir}/secret`, `${dir}/absent`, `${srv}/../secret`, `${srv}/site/link`]) {
-      await assert.rejects(sources.copy({ path }, { target }), /does not allow/);
+      await assert.rejects(sources.copy({ path }, { target }), /does not allow|is a symbolic link/);
     }
     for (const path of [srv, `${srv}/agent`]) {
       await assert.rejects(sources.copy({ path }, { target }), /it has files of the agent/);

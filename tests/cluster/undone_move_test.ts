@@ -10,11 +10,16 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
   await using cluster = await startMountingNodes(["n1", "n2", "n3"]);
   const [n1, n2] = cluster.nodes;
 
-  for (const [kind, flags] of Object.entries({ plain: [], mirrored: ["--copies", "2"] })) {
-    await step(`with ${kind} volumes`, async () => {
+  for (
+    const [kind, flags] of Object.entries({
+      covered: ["--backup", "every=1h"],
+      mirrored: ["--copies", "2", "--no-in-place"],
+    })
+  ) {
+    await step(`with a ${kind} folder`, async () => {
       await using site = new Site(cluster, MOUNT_KINDS["a volume from Docker"]);
       using writers = new DisposableStack();
-      const move = ["up", "--from-docker", "--yes", "--no-in-place", ...flags];
+      const move = ["up", "--from-docker", "--yes", ...flags];
       const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
       const db = { image: "db:1", healthcheck, volumes: ["data:/data", "./files:/files"] };
       const web = { image: "web:1", healthcheck, depends_on: ["db"] };

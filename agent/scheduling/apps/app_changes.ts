@@ -658,7 +658,7 @@ export class AppChanges {
             key,
             value: revision,
             sourceNodes: sourceNodes(revision.services, { ...asked, nodeName: this.#options.nodeName }),
-            covered: asked.sources &&
+            covered: asked.deployed &&
               mirroredProject(revision.services.map(({ service }) => service!), moved),
             left,
             ...options,

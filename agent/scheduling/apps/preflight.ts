@@ -57,7 +57,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   pendingPaths?: readonly string[];
   /** By service name, the name of the node on which its new volumes should be. */
   sourceNodes?: ReadonlyMap<string, string>;
-  /** Set if a mirrored, covered project is deployed or rolled back. */
+  /** Set if a mirrored, covered project is deployed. */
   covered?: CoveredProject;
   /** The volumes that move before the rollout. */
   left?: readonly LeftGroup[];

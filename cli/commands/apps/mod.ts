@@ -185,7 +185,11 @@ function deployCommand(program: Command, name: "up" | "deploy") {
         ),
       ),
     )
-    .addOption(onlyFlag(collected("--include-folder <path>", "undo an earlier --exclude-folder", String)))
+    .addOption(
+      onlyFlag(
+        collected("--include-folder <path>", "cover a folder that is only read, or was excluded", String),
+      ),
+    )
     .addOption(mountDataOption())
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(

@@ -1,4 +1,5 @@
 import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
 import type { ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
@@ -134,8 +135,15 @@ export async function buildImage(
     : { args: build.arguments, notes: [] };
   await notes.print(differences);
   const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
-  const child = new Deno.Command(builder.program, {
-    args: ["build", ...io.isQuiet ? ["--quiet"] : [], ...args],
+  const [program, ...words] = [
+    ...builder.isBuildah ? bindableView() : [],
+    builder.program,
+    "build",
+    ...io.isQuiet ? ["--quiet"] : [],
+    ...args,
+  ];
+  const child = new Deno.Command(program, {
+    args: words,
     clearEnv: true,
     // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
     // all replicas. Without Docker's format, they ignore HEALTHCHECK and SHELL.
@@ -162,4 +170,14 @@ export async function buildImage(
   if (code !== 0) {
     throw new CommandError(`Cannot build "${image}": ${builder.program} exited with code ${code}`);
   }
+}
+
+/**
+ * Returns the start of a command line that can bind covered folders, as buildah does with its contexts. They are unbindable where Docker is
+ * installed, and a mount namespace with private mounts lifts that for the command alone.
+ */
+function bindableView(): string[] {
+  const isNeeded = Deno.build.os === "linux" && Deno.uid() === 0 &&
+    readMountTable().some(({ isUnbindable }) => isUnbindable);
+  return isNeeded ? ["unshare", "--mount", "--propagation=private", "--"] : [];
 }

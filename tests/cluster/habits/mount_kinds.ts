@@ -14,7 +14,7 @@ export interface MountKind {
   flags?: string[];
   /** Whether the data has left its source for a volume. Other mounts follow their source, as in Docker. */
   isConverted?: boolean;
-  /** Whether the source shows the live files. Mirrors in memory have no file system for that; see tests/long/clusters/in_place_test.ts. */
+  /** Whether the source shows the live files. Mirrors in memory have no file system for that; see tests/long/clusters/covered_folder_test.ts. */
   isInPlace?: boolean;
 }
 

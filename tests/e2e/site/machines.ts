@@ -19,8 +19,9 @@ const [INSTALL, ADD_SECOND, ADD_THIRD, UP] = STORY.slice(
 );
 /** The floating address, at which visitors find the site. */
 export const ADDRESS = /--floating-address (\S+)/.exec(INSTALL)![1];
+const PROJECT = "/srv/site";
 /** The folder of the first machine in which a site keeps its uploads. */
-export const UPLOADS = "/srv/site/uploads";
+export const UPLOADS = `${PROJECT}/uploads`;
 /** User id of a site's web server. */
 export const WEB_USER = 33;
 const DISK_BYTES = 8 * 2 ** 30;
@@ -66,10 +67,6 @@ export class SiteMachines implements AsyncDisposable {
     return this.lan.hosts[3];
   }
 
-  get #project(): string {
-    return `${this.dir}/site`;
-  }
-
   /** Runs a step of a test, whose failure shows the logs of the agents. */
   step(t: Deno.TestContext, what: string, action: () => Promise<void>): Promise<void> {
     return step(t, what, () => action().catch((cause) => failWithLogs(cause, this.dir)));
@@ -77,10 +74,11 @@ export class SiteMachines implements AsyncDisposable {
 
   /** Creates {@linkcode UPLOADS}, and starts a Compose file as Docker's project `site`. */
   async runInDocker(compose: string): Promise<void> {
-    await Deno.mkdir(this.#project);
-    await Deno.writeTextFile(`${this.#project}/compose.yaml`, compose);
+    const folder = this.nodes[0].disk.path + PROJECT;
+    await Deno.mkdir(folder);
+    await Deno.writeTextFile(`${folder}/compose.yaml`, compose);
     await this.docker.host.run("install", "--directory", `--owner=${WEB_USER}`, "--mode=700", UPLOADS);
-    await this.docker.ok("compose", "--project-directory", this.#project, "up", "--detach");
+    await this.docker.ok("compose", "--project-directory", PROJECT, "up", "--detach");
   }
 
   /** Runs the first three commands of the README's story. */
@@ -96,19 +94,20 @@ export class SiteMachines implements AsyncDisposable {
 
   /** Runs the fourth command. Asserts that it asks once, stops Docker's project, and leaves the Compose file as it is. */
   async moveIn(): Promise<void> {
-    const file = `${this.#project}/compose.yaml`, compose = await Deno.readTextFile(file);
+    const readFile = async () => (await this.docker.host.run("cat", `${PROJECT}/compose.yaml`)).stdout;
+    const compose = await readFile();
     const { code, out, err } = await this.run(`echo y | script -qec '${UP}' /dev/null`);
     console.log((out + err).replaceAll(/^.*reading \d.*\r?\n/gm, ""));
     assert.equal(code, 0, out + err);
     assert.equal(out.match(/\[y\/N\]/g)?.length, 1);
     assert.equal(await this.docker.ok("ps", "--quiet"), "");
-    assert.equal(await Deno.readTextFile(file), compose);
+    assert.equal(await readFile(), compose);
   }
 
   /** Runs a command in the project's folder on the first machine. */
   run(command: string, login = this.#logins[0]): Promise<Outcome> {
     const { docker, nodes: [{ agent }] } = this;
-    return shell(agent, `cd ${this.#project}; ${command}`, { ...docker.cliEnv, ...login.env }, docker);
+    return shell(agent, `cd ${PROJECT}; ${command}`, { ...docker.cliEnv, ...login.env }, docker);
   }
 
   /**

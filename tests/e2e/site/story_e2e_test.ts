@@ -45,9 +45,9 @@ Deno.test("a site moves from Docker to three nodes, and survives each of them", 
     await isIntact();
     console.log(visitor.takeReport());
   });
-  await site.step(t, "the uploads are where they were", async () => {
+  await site.step(t, "the project is covered, and the uploads are where they were", async () => {
     const { out, err } = await site.run(
-      `hypercore exec web touch /uploads/.new && rm ${UPLOADS}/.new && hypercore exec web test ! -e /uploads/.new && echo live`,
+      `mountpoint -q . && hypercore exec web touch /uploads/.new && rm ${UPLOADS}/.new && hypercore exec web test ! -e /uploads/.new && echo live`,
     );
     assert.equal(out, "live\n", err);
   });

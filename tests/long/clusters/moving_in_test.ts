@@ -111,7 +111,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
       /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-proxy-1, shop-web-1 again/,
     );
     assert.equal(code, 1);
-    assert.equal((await removeKeptVolumes(agent, err)).length, 2, err);
+    assert.equal((await removeKeptVolumes(agent, err)).length, 1, err);
     await assertUndone();
   });
 
@@ -127,7 +127,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
         [{ after, type: "\x03" }],
       );
       assert.match(out, /Docker runs .* again[^]*: interrupted\r\ncode 130/);
-      assert.equal((await removeKeptVolumes(agent, out)).length, phase === "Docker stops" ? 0 : 2, out);
+      assert.equal((await removeKeptVolumes(agent, out)).length, phase === "Docker stops" ? 0 : 1, out);
       await assertUndone();
     });
   }
@@ -286,9 +286,8 @@ volumes: { data: }`;
   });
 
   await t.step("without copies, a service stays with the folder that it wrote", async () => {
-    const ended = await shop.hypercore(["up", "--no-in-place", "--yes"], { env: JOB });
-    assert.equal(ended.code, 0, ended.err);
     await agent.ok("down", "shop");
+    const folder = `${agent.dir}/pages`;
     const text = `services: { web: { ${BOX}, volumes: ["${folder}:/uploads"] } }`;
     const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
     await start(site);
@@ -299,14 +298,13 @@ volumes: { data: }`;
     // Here all nodes see the folder, as if each had one of that name.
     for (const each of cluster.agents) await each.ok("node", "allow", folder);
     await agent.spawn("test/box:1", "--node", "n1", "--memory", "512");
-    assert.match((await site.hypercore(MOVE)).err, /current data is in the volume .* application "shop"/);
-    const { code, err } = await site.hypercore([...MOVE, "--mount-data", "web:/uploads=switch"]);
+    const { code, err } = await site.hypercore(MOVE);
     assert.equal(code, 0, err);
     assert.match(err, /^web\.1: running on n1$/m);
   });
 });
 
-Deno.test("mirrored volumes and a folder in place return to Docker", async () => {
+Deno.test("mirrored volumes and a covered project return to Docker", async () => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
   const [agent] = cluster.agents;
   await using docker = await TestDocker.start(agent.host);

@@ -9,6 +9,7 @@ import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
 const ALONE = ["up", "--from-docker", "--yes"], MOVE = [...ALONE, "--with", "proxy", "--with", "stats"];
+const COVERING = [...MOVE, "--backup", "every=1h"];
 const FETCH = ["exec", "gate/gate", "wget", "-qO-", "my_blog-web-1:8080"];
 const BACK = ["down", "--to-docker", "--yes"];
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
@@ -125,7 +126,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     await docker.ok("start", "stats-writer-1");
     assert.match(
       err,
-      /proxy-front-1.* the network edge,.* the volume my_blog_rows;.*stats-reader-1.*uploads; add --with proxy --with stats/,
+      /proxy-front-1.* the network edge,.* the volume my_blog_rows; add --with proxy,/,
     );
     assert.equal(code, 2);
     await assertInDocker(err);
@@ -148,7 +149,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     ], ["the first rollout", /^web\.1: /m]] as const
   ) {
     await t.step(`Docker serves again after the command is killed in ${phase}`, async () => {
-      const { signal, log } = await runUntil(blog, pattern);
+      const { signal, log } = await runUntil(blog, pattern, { args: COVERING });
       await signal("SIGKILL");
       await assertInDocker(await outcomeIn(log));
     });
@@ -165,21 +166,23 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     assert.equal(status, 0);
   });
 
-  await t.step("an undone move keeps what was written in place, and lets no running proxy in", async () => {
+  await t.step("an undone move keeps what was written, and lets no running proxy in", async () => {
     await agent.load(busyboxImage(), "test/gate:1");
     const gate = await create("gate", {
       "compose.yaml": `services: { gate: { ${BOX.replace("box", "gate")}, networks: [edge] } }\n${EDGE}`,
     });
     assert.equal((await gate.hypercore(["up", "--yes"])).code, 0);
-    const { signal, log } = await runUntil(blog, /^job\.1: running/m);
+    const { signal, log } = await runUntil(blog, /^job\.1: running/m, { args: COVERING });
     const early = await agent.cli(FETCH);
     await agent.host.run("sh", "-c", `printf precious >${blog.dir}/uploads/photo`);
+    const seen = await agent.cli(["exec", "stats/reader", "cat", "/relative/photo"]);
     await signal("SIGKILL");
     const output = await outcomeIn(log);
-    const [kept] = /my-blog\.uploads-\d{8}-\d{6}/.exec(output) ?? assert.fail(output);
+    const [kept] = /my-blog\.\S+--node-\d{8}-\d{6}/.exec(output) ?? assert.fail(output);
     assert.match(await agent.ok("volume", "export", kept), /precious/);
     await removeKeptVolumes(agent, output);
     assert.deepEqual(await containers(), before, output);
+    assert.equal(seen.out, "precious", seen.err);
     assert.match(early.err, /can't connect/);
   });
 
@@ -224,23 +227,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     ]);
   });
 
-  await t.step("a volume that is no longer in place is not replaced by an empty one", async () => {
-    assert.match(
-      (await blog.hypercore(["up", "--no-in-place", "--yes"])).err,
-      /first run "hypercore stop (proxy|stats)"/,
-    );
-    for (const name of ["proxy", "stats"]) await agent.ok("stop", name);
-    await succeeds(blog, "up", "--no-in-place", "--yes");
-    assert.match(
-      (await proxy.hypercore(["up", "--yes"])).err,
-      /first run "hypercore up --in-place" for my-blog/,
-    );
-    await succeeds(blog, "up", "--in-place", "--yes");
-    await succeeds(proxy, "up");
-    assert.equal(await agent.ok("exec", "proxy/front", "cat", "/rows/n"), "12");
-  });
-
-  await t.step("--in-place blocks a project without containers, and a prune changes nothing", async () => {
+  await t.step("a prune of Docker lifts no barrier", async () => {
     await docker.ok("system", "prune", "--force");
     await docker.ok("network", "create", "edge");
     await assertBlocked(blog, ["up --detach", "run --detach cron", "down", "up --detach"]);
@@ -249,8 +236,8 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
 
   await t.step("the owner of shared volumes returns to Docker first, and only it writes them", async () => {
     assert.match((await proxy.hypercore(BACK)).err, /"hypercore stop proxy", and this command for my-blog/);
-    assert.match((await blog.hypercore(BACK)).err, /first run "hypercore stop proxy"/);
-    await agent.ok("stop", "proxy");
+    assert.match((await blog.hypercore(BACK)).err, /first run "hypercore stop (proxy|stats)"/);
+    for (const name of ["proxy", "stats"]) await agent.ok("stop", name);
     await succeeds(blog, ...BACK);
     await blog.compose("up", "--detach");
     await blog.compose("exec", "cron", "sh", "-c", "printf 4 | tee -a /rows/n /certs/n");
@@ -306,7 +293,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     );
   });
 
-  await t.step("a service runs again after a conversion of its folder is killed", async () => {
+  await t.step("a service runs again after the covering of its folder is killed", async () => {
     const { dir } = await create("pages", { "index.html": "page" });
     const wiki = await create("wiki", {
       "compose.yaml": `services: { web: { ${BOX}, volumes: ["${dir}:/pages"] } }`,
@@ -334,19 +321,14 @@ volumes: { rows: }`;
     async () => {
       await agent.ok("node", "allow", "host-network");
       await hub.compose("up", "--detach");
-      const args = [...ALONE, "--no-in-place"],
-        { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
+      const args = ALONE;
+      const { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
       assert.match(err, /Docker runs .* again[^]*which is kept in .*hub_rows-\d{8}-\d{6}/);
       const { signal, log } = await runUntil(hub, /^job\.1: running/m, { args, JOB: "sleep 3" });
       await signal("SIGKILL");
       assert.match(await outcomeIn(log), /the deployment has succeeded\n$/);
     },
   );
-
-  await t.step("folders that go in place after the move are kept from Docker too", async () => {
-    await succeeds(hub, "up", "--in-place", "--yes");
-    await assert.rejects(hub.compose("up", "--detach", "hub"));
-  });
 
   await t.step("a way back that is killed leaves the application running, and can be repeated", async () => {
     const args = ["down", "--to-docker"], { signal, log } = await runUntil(hub, /^stopping hub/m, { args });

@@ -61,7 +61,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     );
   });
 
-  await t.step("the move brings volumes, folders, images and host names", async () => {
+  await t.step("the move brings volumes, images and host names, and leaves folders alone", async () => {
     const moving = shop.hypercore(["up", "--from-docker", "--yes"]);
     await Promise.race([moving, until("the rollout begins", async () => (await agent.list()).length > 0)]);
     await agent.host.run("touch", `${shop.dir}/uploads/late`);
@@ -71,7 +71,11 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     );
     const { code, out, err } = await moving;
     assert.equal(code, 0, err);
-    assert.match(err, /^warning: files such as "late" changed after \S+uploads was copied/m);
+    await inDb("test -e /uploads/late");
+    assert.doesNotMatch(
+      (await agent.host.run("findmnt", "--list", "--output=TARGET")).stdout,
+      new RegExp(`^${shop.dir}`, "m"),
+    );
     assert.match(out, /^! copies Docker's volume shop_data \(.*iB\)$/m);
     assert.deepEqual(await shop.containers(), ["db exited unless-stopped", "web exited no"]);
     await until("the port leads to the built image", async () => await page() === "built");

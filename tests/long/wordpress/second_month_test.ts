@@ -19,7 +19,7 @@ import { installWordPress } from "./project.ts";
 import { FILES, prepareDocker, PROJECTS } from "./three_projects.ts";
 
 const FOLDERS = "uploads blog/plugins blog/state blog/db proxy/conf gallery/thumbnails";
-/** One for WordPress with its sidecar, one for the database, two for the proxy, and one for the gallery. */
+/** The uploads, the folders of the blog and of the proxy, a named volume of the proxy, and a subfolder of the gallery. */
 const VOLUMES = 5;
 const CURL = "curl --silent --show-error --fail --max-time 10 --noproxy '*'";
 const EACH_PROJECT = `for project in ${PROJECTS.join(" ")}; do`;
@@ -139,7 +139,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
     const out = await n1.run(
       "cd blog; hypercore up --from-docker --with proxy --with gallery --copies 2 --yes",
     );
-    assert.match(out, /uploads is still used by bash/);
+    assert.match(out, /run "cd \."/);
     await whilePosting();
     await n1.run("rm -f blog/state/cron.log");
   });
@@ -188,13 +188,12 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   for (const project of PROJECTS) {
     await next(`a checkout makes another machine the home of ${project}`, async () => {
       assert.doesNotMatch(await heir.run(`hypercore checkout ${project}`), /missing/);
-      await heir.run(`cd ${project}; hypercore up --no-build --in-place --yes`);
+      await heir.run(`cd ${project}; hypercore up --no-build --yes`);
     });
   }
 
   await next("the habits work there", async () => {
-    await heir.run(`cd blog; git clone --no-checkout $OFFICE/blog ../clone; mv ../clone/.git .
-      git reset; git restore .gitignore; git diff --exit-code`);
+    await heir.run("cd blog; git diff --exit-code");
     await whilePosting();
     await assertHabitsWork(heir, { word: "rehomed" });
   });

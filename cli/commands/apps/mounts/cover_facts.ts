@@ -2,13 +2,16 @@
 
 import { posix } from "node:path";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
-import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import { commonFolder, overlaps } from "../../../../agent/spec/folders.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { Deployment } from "../deployment.ts";
 import { isProtected, type Protection } from "../protection.ts";
+import { bindsOf } from "./binds.ts";
+import { mayBeHere } from "./facts.ts";
+import { mountsOfOthers } from "./shared_volumes.ts";
 import { excludedFolders, includedFolders } from "./exclusions.ts";
 import { type CoverFacts, foldersAround, type ForeignPath } from "./folders_to_cover.ts";
 import { rootAccess } from "./root.ts";
@@ -34,15 +37,11 @@ export interface UsedPath extends ForeignPath {
 /** Returns the facts about these real paths of this machine. Throws `UsageError` for flags that cannot apply. */
 export async function coverFacts(paths: readonly string[], request: CoverRequest): Promise<CoverFacts> {
   const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
-  const remote = services.filter(({ isGlobal, template }) =>
-    isGlobal || template!.onePerNode || ![undefined, known.node, known.nodeId].includes(namedNode(template!))
-  );
-  const asking = services.filter((each) => request.isAtHome && isProtected(each, wanted));
+  const asking = services.filter((each) => isProtected(each, wanted));
   const facts: CoverFacts = {
     projectFolder,
     isProject: !isCommon(projectFolder, request),
     protectedServices: asking.map(({ name }) => name),
-    remoteServices: remote.map(({ name }) => name),
     covered: known.folders?.volumes.map(({ path }) => path) ?? [],
     excluded: excludedFolders(request),
     included: includedFolders(request),
@@ -63,8 +62,20 @@ export async function coverFacts(paths: readonly string[], request: CoverRequest
     const obstacle = await machineObstacle(folder, request);
     if (obstacle !== undefined) obstacles.set(folder, obstacle);
   }
+  // Such a service stays on this node, and would keep all others here that share its volume.
+  const shared = [
+    ...paths.filter((path) =>
+      known.shared.some((each) => each.node === known.node && overlaps(each.path, path))
+    ),
+    ...mountsOfOthers(request).map(({ shared }) => shared.path),
+  ];
+  if (shared.length > 0) obstacles.set(projectFolder, `it mounts ${shared[0]} of another application`);
+  const remote = bindsOf(services).filter((bind) =>
+    !mayBeHere(bind, known) && !paths.includes(realPath(bind.path))
+  )
+    .map(({ path, service }) => ({ path, owner: `${service.name} on another node` }));
   const ofOthers = (await usedPaths(request)).filter(({ application }) => application !== name);
-  return { ...facts, obstacles, foreign: [...ofOthers, ...await request.pathsInDocker()] };
+  return { ...facts, obstacles, foreign: [...ofOthers, ...remote, ...await request.pathsInDocker()] };
 }
 
 /** Returns the bind mounts of the called node's workloads, also of stopped ones. */
@@ -89,8 +100,6 @@ async function machineObstacle(folder: string, deployment: Deployment): Promise<
   const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, folder));
   if (shared !== undefined) return `${shared.path} is a covered folder of ${shared.application}`;
   if (isCommon(folder, deployment)) return "it is a home directory or system folder";
-  const holders = known.homes.filter(({ paths }) => paths.includes(folder)).map(({ node }) => node);
-  if (holders.length > 0 && !holders.includes(known.node)) return `its data is on ${holders[0]}`;
   return await rootAccess(deployment)!.placeObstacle(folder);
 }
 

@@ -108,7 +108,7 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
   const { projectFolder } = facts;
   const paths = folders.map(({ path }) => path);
   const isPartial = paths.some((path) => path !== projectFolder && isWithin(path, projectFolder));
-  const obstacle = isPartial && obstacleOf(projectFolder, { ...facts, mounted: [] });
+  const obstacle = isPartial && obstacleOf(projectFolder, facts);
   const repository = paths.includes(projectFolder) ? repositoryAround(projectFolder) : undefined;
   const around = facts.foreign.filter((each) =>
     !each.isMovingIn && !belongsToNode(each.path) && paths.some((path) => isWithin(path, each.path))

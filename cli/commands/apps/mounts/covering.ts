@@ -1,5 +1,6 @@
 /** The steps that cover folders, in their order. The command stores root's consent on the node, and the agent makes the mounts. */
 
+import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
@@ -14,6 +15,7 @@ import type { Deployment } from "../deployment.ts";
 import { followRollout } from "../rollout.ts";
 import type { CoverPlan } from "./cover_plan.ts";
 import { knownFolders } from "./known_folders.ts";
+import { createPaths } from "./real_paths.ts";
 import { rootAccess } from "./root.ts";
 
 /** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
@@ -27,7 +29,7 @@ export async function consentToCover(covering: Covering): Promise<void> {
   const { cover: { folders, sharedVolumes }, api, action } = covering;
   if (pathsOf(covering.cover).length === 0) return;
   await withdrawUnusedConsents(covering);
-  for (const { path } of folders) await Deno.mkdir(path, { recursive: true });
+  await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), covering);
   // As in Docker, only root gets to the files of a volume, which may be private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
   const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume }));

@@ -21,7 +21,6 @@ const COVER: CoverFacts = {
   projectFolder: "/p",
   isProject: true,
   protectedServices: ["web", "db", "many"],
-  remoteServices: ["global", "far"],
   covered: [],
   excluded: [],
   included: [],

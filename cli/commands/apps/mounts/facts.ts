@@ -35,12 +35,18 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
 export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
   const { project, isAtHome, action } = mounting;
   const binds = bindsOf(project.application.services);
+  const excluded = excludedFolders(mounting);
   const facts = new Map<string, PathFacts>();
   for (const [path, own] of Map.groupBy(mounts, ({ path }) => path)) {
     const isHere = own.some(({ isOfProject }) => isOfProject) ||
       (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, mounting)));
     try {
-      if (isHere) facts.set(path, isAtHome ? inspect(own, mounting) : inspectElsewhere(path, mounting));
+      if (isHere) {
+        facts.set(
+          path,
+          isAtHome ? inspect(own, { ...mounting, excluded }) : inspectElsewhere(path, mounting),
+        );
+      }
     } catch (cause) {
       const reason = `service "${own[0].service}" mounts ${path}: ${fileProblem(cause)}`;
       throw new CommandError(printable(`${action}: ${reason}`, Infinity), undefined, { cause });
@@ -84,11 +90,14 @@ function hasPlacement({ template }: Service): boolean {
 }
 
 /** `mounts` are those of one path. */
-function inspect(mounts: readonly PathMount[], mounting: Mounting): PathFacts {
+function inspect(
+  mounts: readonly PathMount[],
+  mounting: Mounting & { excluded: readonly string[] },
+): PathFacts {
   const { realPath, links } = followLinks(mounts[0].path);
   const type = typeOf(realPath, mounting);
   const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
-    !isWrittenByOthers(realPath, mounting) && !isExcluded(realPath, mounting) &&
+    !isWrittenByOthers(realPath, mounting) && commonFolder([realPath], mounting.excluded) === undefined &&
     (type === "file" || hasEntries(realPath));
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
@@ -112,15 +121,11 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
 
 /** Reports whether another application writes at, in or around a path of the home, so that a copy would soon be stale. */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
-  const { project: { application, inPlace } } = mounting;
+  const { known } = mounting;
   return [
     ...rootAccess(mounting)!.writablePaths().filter(({ isForeign }) => isForeign),
-    ...inPlace.filter((each) => each.application !== application.name),
+    ...known.shared.filter(({ node }) => node === known.node),
   ].some((each) => overlaps(each.path, path));
-}
-
-function isExcluded(path: string, mounting: Mounting): boolean {
-  return commonFolder([path], excludedFolders(mounting)) !== undefined;
 }
 
 /** An empty folder gets its files later, or is the mount point of a disk, so no copy can stand for it. */

@@ -29,8 +29,6 @@ export interface CoverFacts {
   readonly isProject: boolean;
   /** Names of the services that ask for copies or backups. */
   readonly protectedServices: readonly string[];
-  /** Names of the services that run on other nodes, where a path means other files. */
-  readonly remoteServices: readonly string[];
   /** The folders that are covered already. */
   readonly covered: readonly string[];
   readonly excluded: readonly string[];
@@ -64,7 +62,7 @@ export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFact
       ...facts.included.filter((folder) => isWithin(path, folder)),
       ...isOwn ? foldersAround(path, facts.projectFolder) : [],
     ].sort();
-    const reasons = candidates.map((folder) => obstacleOf(folder, { ...facts, mounted }));
+    const reasons = candidates.map((folder) => obstacleOf(folder, facts));
     const folder = candidates[reasons.indexOf(undefined)];
     if (folder !== undefined) chosen.add(folder);
     else obstacles.set(path, reasons.at(-1) ?? "it is only read, and lies outside the project");
@@ -83,7 +81,7 @@ export function foldersAround(path: string, projectFolder: string): string[] {
 /** Returns why a folder cannot be covered; undefined if it can. */
 export function obstacleOf(
   folder: string,
-  facts: CoverFacts & { mounted: readonly MountedPath[] },
+  facts: CoverFacts,
 ): string | undefined {
   const { projectFolder } = facts;
   const excluded = facts.excluded.find((path) => overlaps(path, folder));
@@ -99,9 +97,5 @@ export function obstacleOf(
   if (foreign !== undefined) {
     return `${foreign.owner} uses ${foreign.path === folder ? "it too" : foreign.path}`;
   }
-  const remote = facts.mounted.filter(({ path }) => isWithin(path, folder)).flatMap(({ services }) =>
-    services
-  )
-    .find((name) => facts.remoteServices.includes(name));
-  return remote === undefined ? facts.obstacles.get(folder) : `${remote} runs on other nodes`;
+  return facts.obstacles.get(folder);
 }

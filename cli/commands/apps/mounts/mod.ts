@@ -9,6 +9,7 @@ import { type Protection, protectionOf } from "../protection.ts";
 import type { Paragraph } from "../question.ts";
 import { coverFacts, type CoverRequest } from "./cover_facts.ts";
 import { applyCovering, type CoverPlan, planCovering } from "./cover_plan.ts";
+import { requireCovers } from "./cover_refusals.ts";
 import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
 import { inspectElsewhere, pathFactsOf, pathMountsOf } from "./facts.ts";
 import { requireLivePaths } from "./known_folders.ts";
@@ -59,6 +60,7 @@ export async function planMounts(
   const realPaths = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
   const covering = await coverFacts(realPaths, { ...deployment, wanted });
   const plan = await useRows(decideMounts(mounts, { ...facts, cover: covering }), deployment);
+  requireCovers(plan.rows, { ...deployment, facts: covering });
   const folders = new Set(plan.rows.flatMap(({ folder }) => folder ?? []));
   const newFolders = [...folders.difference(new Set(facts.covered))];
   const cover = await planCovering(newFolders, { ...deployment, facts: covering });

@@ -1,0 +1,195 @@
+import assert from "node:assert/strict";
+import { RootAccess } from "../../agent/node/root_access.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { removeWithMounts } from "../support/containerd.ts";
+import { until } from "../support/until.ts";
+import { startMountingNodes } from "./habits/mounting_nodes.ts";
+import { write } from "./habits/site.ts";
+import { startNodes, type TestNode } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
+
+/** Mirrors in memory have no file system to mount. */
+const COVER = "up --backup every=1h --yes";
+
+/** A project in a new folder, and its owner on a node. */
+function projectOn(node: TestNode, name: string) {
+  const dir = Deno.realPathSync(Deno.makeTempDirSync());
+  const cwd = `${dir}/${name}`;
+  const env = {
+    HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+    HYPERCORE_DATA_DIR: node.dataDir,
+  };
+  const root = new RootAccess(node.dataDir, name);
+  return {
+    dir,
+    cwd,
+    define(volumesOf: Record<string, string[]>, keys: object = {}) {
+      const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
+      const services = Object.entries(volumesOf)
+        .map(([name, volumes]) => [name, { image: `${name}:1`, healthcheck, volumes, ...keys }]);
+      write(`${cwd}/compose.yaml`, JSON.stringify({ services: Object.fromEntries(services) }));
+    },
+    async cli(line: string, { code = 0, isRoot = true } = {}) {
+      const files = isRoot ? { [`${node.dataDir}/token`]: "root" } : {};
+      const result = await runCli(line.split(" "), { env, cwd, files });
+      assert.equal(result.code, code, result.out + result.err);
+      return result.out + result.err;
+    },
+    covered: async () => (await root.places()).map(({ path }) => path),
+    async dataOf(folder: string) {
+      const { volume } = (await root.places()).find(({ path }) => path === folder)!;
+      return `${node.dataDir}/volumes/${volume}/data`;
+    },
+    mounts: () =>
+      node.running.cluster.core.replicas(name).filter(({ workload }) => workload.status === "running")
+        .flatMap(({ workload }) => workload.sourceRequest!.mounts)
+        .map(({ target, type, subpath }) => `${target} ${type} ${subpath}`.trim()).sort(),
+    async [Symbol.asyncDispose]() {
+      for (const { path } of await root.places()) await root.endPlace(path);
+      await removeWithMounts(dir);
+    },
+  };
+}
+
+Deno.test("with copies or backups, root's project lies in volumes at its own paths", async ({ step }) => {
+  await using cluster = await startMountingNodes(["n1", "n2", "n3"]);
+  const [n1, n2] = cluster.nodes;
+  await using site = projectOn(n1, "site");
+  const { dir, cwd, cli } = site;
+  const services = { db: ["./rows:/rows"], web: ["./web.conf:/conf:ro"] };
+  const inVolume = ["/conf volume web.conf", "/rows volume rows"];
+  const refused = { code: 1 };
+  for (const path of ["site/web.conf", "site/rows/1", "state.db", "certs/key", ".git/HEAD"]) {
+    write(`${dir}/${path}`, "first");
+  }
+  write(`${dir}/films/large`, "x".repeat(1 << 20));
+
+  await step("what would keep the project from failing over is refused, and nothing changes", async () => {
+    for (const [path, mode] of [["state.db", "rw"], ["films", "ro"]]) {
+      site.define({ ...services, tv: ["./tv:/tv", `../${path}:/in:${mode}`] });
+      assert.match(
+        await cli("up --copies 2 --yes", refused),
+        new RegExp(`tv needs \\S+${path} of this node, .*--include-folder.*--exclude-folder ${cwd}/tv$`, "m"),
+      );
+    }
+    assert.match(await cli("up --copies 2 --dry-run --include-folder ../films"), /^! covers .*films/m);
+    assert.match(await cli("up --copies 2 --dry-run --exclude-folder tv"), /^! covers \S+rows /m);
+    assert.match(await cli("up --copies 2 --include-folder ../state.db", refused), /it is not a folder/);
+    site.define({ db: [`${cluster.dir}/rows:/rows`] });
+    assert.match(
+      await cli("up --copies 2 --yes", { code: 1, isRoot: false }),
+      /only root on its node can cover/,
+    );
+    assert.deepEqual([
+      await site.covered(),
+      new Allowlist(n1).list().stored,
+      n1.running.volumeRecords.holders(),
+    ], [[], [], []]);
+  });
+
+  await step("a device is refused until another node has it too", async () => {
+    site.define(services, { devices: ["/dev/full"] });
+    await new Allowlist(n1).add(["device:/dev/full"]);
+    assert.match(await cli("up --copies 2 --dry-run", refused), /db needs \/dev\/full of this node/);
+    await new Allowlist(n2).add(["device:/dev/full"]);
+    await cli("up --copies 2 --dry-run");
+  });
+
+  await step("a running project is covered whole, with all that it has written", async () => {
+    site.define(services);
+    await cli("up");
+    using writer = await UnsyncedWriter.start(n1.engine, { image: "db:1", path: `${cwd}/rows/log` });
+    const said = await cli(COVER);
+    assert.match(said, /^! covers \S+site .*, and stops db, web/m);
+    assert.match(said, new RegExp(`Git will not find its repository .* run it in ${dir}$`, "m"));
+    assert.match(said, /cannot itself be renamed[^]*run "cd \."[^\n]*\n$/);
+    assert.deepEqual([await site.covered(), site.mounts()], [[cwd], inVolume]);
+    writer.assertKeptAt(`${await site.dataOf(cwd)}/rows/log`);
+    write(`${cwd}/rows/1`, "newest");
+    assert.equal(Deno.readTextFileSync(`${await site.dataOf(cwd)}/rows/1`), "newest");
+  });
+
+  await step("a service that only reads the volume starts before it stops", async () => {
+    site.define(services, { environment: { VERSION: "2" } });
+    const overlapping: string[] = [];
+    for (const { id, image } of await n1.engine.list()) {
+      cluster.onCreate.set(image, () => {
+        const old = n1.running.cluster.core.replicas("site").find(({ workload }) => workload.id === id);
+        if (old?.workload.status === "running") overlapping.push(image);
+      });
+    }
+    await cli("up");
+    assert.deepEqual(overlapping, ["web:1"]);
+  });
+
+  await step("a rollback and a removal lead back to no original", async () => {
+    await cli("rollback site 1");
+    await until("the old replicas have gone", () => site.mounts().join() === inVolume.join());
+    assert.match(await cli("up --exclude-folder rows", { code: 2 }), /lies in the covered folder/);
+    await cli("down --volumes");
+    assert.match(await cli("volume remove ./rows", refused), /an ordinary path in the covered folder/);
+    assert.doesNotMatch(await cli("up"), /copying/);
+    assert.equal(Deno.readTextFileSync(`${cwd}/rows/1`), "newest");
+  });
+
+  await step("a folder outside is covered if it is written, and stays if it is only read", async () => {
+    site.define({ ...services, mail: ["../spool:/spool", "../certs:/certs:ro"] });
+    await cli(COVER);
+    assert.deepEqual(await site.covered(), [cwd, `${dir}/spool`]);
+  });
+
+  await step("another project mounts a covered path, and has its own subfolders covered", async () => {
+    await using other = projectOn(n1, "other");
+    other.define({ report: [`${cwd}/rows:/in:ro`], queue: ["./jobs:/jobs"] });
+    assert.match(await other.cli(COVER), /^! report sees the live files that site has/m);
+    assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
+      "/in bind",
+      "/jobs volume",
+    ]]);
+  });
+
+  for (const [name, wasRunning] of [["fresh", false], ["running", true]] as const) {
+    await step(`a failed rollout of a ${name} project leaves no stale original`, async () => {
+      await using shop = projectOn(n1, name);
+      for (const { engine } of cluster.nodes) engine.images = new Set(["db:1"]);
+      shop.define({ db: services.db });
+      if (wasRunning) await shop.cli("up");
+      shop.define({ db: services.db }, { image: "broken:1" });
+      assert.match(await shop.cli(COVER, refused), /is covered[^]*run "cd \."/);
+      write(`${shop.cwd}/rows/1`, "mended");
+      shop.define({ db: services.db });
+      if (!wasRunning) await shop.cli("up");
+      await until("it runs on the volume", () => shop.mounts().join() === "/rows volume rows");
+      assert.equal(Deno.readTextFileSync(`${await shop.dataOf(shop.cwd)}/rows/1`), "mended");
+    });
+  }
+});
+
+Deno.test("each deployment fails while a covered folder has no backup", async () => {
+  await using cluster = await startNodes(["n1"]);
+  const [node] = cluster.nodes;
+  await using site = projectOn(node, "site");
+  node.engine.onExec = withoutShell();
+  site.define({ db: ["./rows:/rows"] });
+  for (const line of [COVER, "up"]) {
+    assert.match(await site.cli(line, { code: 1 }), /"site" is deployed, but its data has no backup yet/);
+  }
+});
+
+Deno.test("a folder for which the disk has no room is refused, and nothing changes", async () => {
+  await using cluster = await startNodes(["n1"], () => ({ config: { diskReserve: 1 } }));
+  const [node] = cluster.nodes;
+  await using site = projectOn(node, "site");
+  site.define({ db: ["./rows:/rows", "/usr/bin:/bin:ro"] });
+  assert.match(
+    await site.cli(COVER, { code: 1 }),
+    /^hypercore: .* MiB are free; free some space, or leave out \S+site .*--exclude-folder$/m,
+  );
+  assert.deepEqual([
+    await site.covered(),
+    new Allowlist(node).list().stored,
+    node.running.volumeRecords.holders(),
+  ], [[], [], []]);
+});
