@@ -7,6 +7,7 @@ import { untilRecordsAgree } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 import { PlaceStore } from "../../runtime/places/place_store.ts";
 import { until } from "../support/until.ts";
+import { releasePlaces } from "../../agent/storage/places/whole_node.ts";
 
 Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
@@ -88,7 +89,13 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     const { cli, cwd, sh } = hidden;
     await until("it is covered again", async () => await sh("cat data/rows") === "old");
     assert.match(await cli(`volume remove ${cwd}`, 1), /it is the covered folder .*delete its files there/);
-    await sh("rm -r ./*");
+    await Array.fromAsync(releasePlaces(dataDir));
+    await until(
+      "it has no home",
+      async () => /hypercore checkout/.test(await cli(`volume remove ${cwd}`, 1)),
+    );
+    await cli(`checkout hidden ${cwd}`);
+    assert.equal(await sh("cat data/rows; rm -r ./*"), "old");
     await cli(`volume remove ${cwd}`);
     await Deno.remove(cwd);
   });

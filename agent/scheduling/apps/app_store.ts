@@ -509,9 +509,11 @@ export class AppStore
     );
   }
 
-  /** Returns the covered folders of all applications, as of their last changes. */
+  /** Returns the covered folders of all applications, as of their last changes, without those that were released. */
   coveredFolders(): AppFolders["volumes"] {
-    return [...this.allFolders().values()].flatMap(({ volumes }) => volumes);
+    return [...this.allFolders().values()].flatMap(({ volumes, outdated }) =>
+      volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume))
+    );
   }
 
   /** Stores an application's folders if they have changed. */

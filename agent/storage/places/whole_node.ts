@@ -11,7 +11,9 @@ export { blockAtBoot, endLeftJobs } from "../../../runtime/places/systemd.ts";
 
 /** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is covered there. */
 export async function placesObstacle(dataDir: string): Promise<string | undefined> {
-  const placed = (await new PlaceStore(dataDir).list()).filter(({ isPlaced }) => isPlaced);
+  const placed = (await new PlaceStore(dataDir).list()).filter(({ isPlaced, original }) =>
+    isPlaced || original
+  );
   if (placed.length === 0) return undefined;
   const paths = placed.map((place) => `${locationOf(place)} (${place.application})`).join(", ");
   return `this node has covered folders: ${paths}; ${

@@ -161,7 +161,7 @@ export interface ClusterVolumesOptions {
   /** `node` finds a node by its name or id, and throws `not-found`. */
   view: { node(nameOrId: string): KnownNode };
   network: Pick<PeerNetwork, "client">;
-  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers" | "homes">;
   /** The distributed lock; see `Locks`. */
   locks: {
     take(
@@ -292,6 +292,14 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     },
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
+      const folder = options.coveredFolders().find(({ volume }) => volume === request.name);
+      // As after a recovery. With a home, the holder decides.
+      if (
+        folder !== undefined && !request.lost && volumeRecords.homes.ofVolumes([request.name]) === undefined
+      ) {
+        const wayOut = 'mount it with "hypercore checkout APP FOLDER", and delete its files there first';
+        throw refusal("remove", request.name, `it is the covered folder ${folder.path}; ${wayOut}`);
+      }
       if (live?.isSelf) return await local.remove(request, context);
       // Without a timeout: the removal waits for other work on the volume.
       if (live !== undefined) {
