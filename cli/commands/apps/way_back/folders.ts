@@ -8,6 +8,7 @@ import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
+import { isFilledVolume } from "../../../../agent/spec/mount_sources.ts";
 
 type Project = Pick<Leaving, "project" | "known" | "root">;
 
@@ -57,12 +58,14 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
 
 /** Returns the paths in the Compose files for which the services have filled volumes, each with that mount. */
 export function filledMounts({ project, known: { folders } }: Omit<Project, "root">) {
-  const { mounts = [], origins = [] } = folders ?? {};
   return project.localMounts.flatMap((local) => {
-    const mount = mounts.find((each) => each.service === local.service && each.mount!.target === local.target)
+    const mount = folders?.mounts.find((each) =>
+      each.service === local.service && each.mount!.target === local.target
+    )
       ?.mount;
-    const isFilled = origins.some(({ kind, volume }) => kind === "project" && volume === mount?.source);
-    return isFilled ? { ...local, mount: mount! } : [];
+    const isFilled = mount?.type === "volume" &&
+      isFilledVolume(mount.source, { ...folders!, application: project.application.name });
+    return isFilled ? { ...local, mount } : [];
   });
 }
 
