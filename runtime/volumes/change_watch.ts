@@ -135,7 +135,8 @@ export class ChangeWatch implements Disposable {
       const parent = this.#pathOf(directory.fd);
       const path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
       using file = await this.#open("openat", [directory.fd, name, O_PATH | constants.O_NOFOLLOW]);
-      if (file !== undefined) pathsByInode.set((await statOf(file)).ino, path);
+      // A directory anywhere on the disk may have become a mount point that fails or stalls, as that of a covered folder does.
+      if (file !== undefined && !(mask & FAN_ONDIR)) pathsByInode.set((await statOf(file)).ino, path);
       if (!isInside(parent)) continue;
       if (path.endsWith("/.")) changes.directories.add(parent.slice(root.length));
       else if (mask & REPLACED) changes.replaced.set(path.slice(root.length), file !== undefined);

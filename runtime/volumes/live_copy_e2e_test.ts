@@ -2,6 +2,9 @@ import assert from "node:assert/strict";
 import { TestDisk } from "../../tests/support/disk.ts";
 import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts";
 import { ChangeWatch } from "./change_watch.ts";
+import { removeWithMounts } from "../../tests/support/containerd.ts";
+import { openRoot } from "../files/foreign_trees.ts";
+import { PlaceCalls } from "../places/place_calls.ts";
 import { LiveCopy } from "./live_copy.ts";
 
 const { signal } = new AbortController();
@@ -70,4 +73,15 @@ Deno.test("a live copy is exact, and its last pass visits only what has changed"
     for (let name = 3; name < queued + 4; name++) Deno.renameSync(`${cwd}/${name}`, `${cwd}/${name + 1}`);
     assert.equal(await overflowed.end(), undefined);
   });
+});
+
+Deno.test("a watch is not disturbed by a failing mount that appears beside its directory", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), removeWithMounts);
+  await Deno.mkdir(`${dir}/watched`);
+  using watch = new ChangeWatch(`${dir}/watched`);
+  await Deno.mkdir(`${dir}/away`);
+  using bare = openRoot(`${dir}/away`);
+  new PlaceCalls().mountFailing(bare, { source: "test", type: "fuse.test" });
+  await assert.doesNotReject(watch.end());
 });

@@ -31,7 +31,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   with?: string[];
   /** No flag: the services that Docker runs of such a project, whose profiles are active. */
   activeServices?: string[];
-  /** False to decline or end it. */
+  /** The explicit choice between real paths and copies. */
   inPlace?: boolean;
   /** No flag: the volumes that later projects of a move mount too. */
   sharedVolumes?: readonly string[];
@@ -61,6 +61,8 @@ export interface Deployment {
   known: GetFoldersResponse;
   /** Whether services get the real paths of the project: root deploys on a node, without `--no-in-place`. */
   isAtHome: boolean;
+  /** Real paths to which the other projects of a move from Docker write. */
+  writtenByOthers?: readonly string[];
   isDryRun: boolean;
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;

@@ -138,6 +138,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
       { after: /Allow the items/, type: "y\r" },
     ]);
     assert.match(out, /Cannot deploy "proxy".*job/);
+    assert.doesNotMatch(out, /other nodes get a copy/);
     assert.equal(code, 1);
     await assertInDocker(out);
   });

@@ -19,7 +19,15 @@ import type { DockerState } from "./engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
-import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
+import {
+  type DockerProject,
+  foldersOf,
+  labelOf,
+  nameOf,
+  projectsOf,
+  serviceOf,
+  writtenPaths,
+} from "./project.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
 
@@ -57,7 +65,13 @@ export async function planJointMove(
       proxies: project === last ? proxies : [],
       opensWith: project === last ? "" : normalizedName(last.name),
     };
-    plans.push(await plan({ ...deployment, options: { ...deployment.options, sharedVolumes } }, joint));
+    const writtenByOthers = joint.others.flatMap(({ containers }) => writtenPaths(containers)).map(realPath);
+    plans.push(
+      await plan(
+        { ...deployment, writtenByOthers, options: { ...deployment.options, sharedVolumes } },
+        joint,
+      ),
+    );
   }
   checkSharedFolders(plans, command.action);
   checkSharedVolumes(plans, { ...command, docker: found.docker });

@@ -121,8 +121,8 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
 
 /** Reports whether another application writes at, in or around a path of the home, so that a copy would soon be stale. */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
-  const { known } = mounting;
-  return [
+  const { known, writtenByOthers = [] } = mounting;
+  return commonFolder([path], writtenByOthers) !== undefined || [
     ...rootAccess(mounting)!.writablePaths().filter(({ isForeign }) => isForeign),
     ...known.shared.filter(({ node }) => node === known.node),
   ].some((each) => overlaps(each.path, path));

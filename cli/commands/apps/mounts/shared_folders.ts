@@ -33,8 +33,8 @@ export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined
   const lines = added.map(({ service, folder: { application, path, node } }) =>
     `! ${service.name} sees the live files that ${application} has at ${path}, so it stays on ${node}, and waits while they are away`
   );
-  const advice = '  one Compose file that lists both projects under "include" would fail over as a whole';
-  return { text: formatLines([...new Set(lines), advice]), needsConsent: true };
+  const advice = 'One Compose file that lists such projects under "include" would fail over as a whole.';
+  return { text: formatLines([...new Set(lines)]), general: [advice], needsConsent: true };
 }
 
 /** Reports whether a mount means this folder, and not the same path on another node. */
