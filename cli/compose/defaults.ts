@@ -2,10 +2,14 @@ import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/li
 import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
-import type { Notes } from "./notes.ts";
+import type { Project } from "./service/service_draft.ts";
 
 /** Adds notes about defaults that differ from those of Docker Compose. tests/docker/differences.ts requires them. */
-export function noteDefaults(services: readonly ReadService[], notes: Notes): void {
+export function noteDefaults(
+  services: readonly ReadService[],
+  { notes, localMounts }: Pick<Project, "notes" | "localMounts">,
+): void {
+  const localPaths = localMounts.map(({ path }) => path);
   const detail = (text: string) => notes.add({ kind: "detail", text });
   const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
     const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
@@ -28,7 +32,9 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
   );
   add(
     "files of the project are sent as copies, and a service is replaced when they change",
-    ({ files }) => files.some(({ record }) => !record.startsWith("secret/")),
+    ({ files, mounts }) =>
+      files.some(({ record }) => !record.startsWith("secret/")) ||
+      mounts.some(({ source, readOnly }) => readOnly && localPaths.includes(source)),
   );
   add(
     "users other than root get the capabilities of cap_add too",

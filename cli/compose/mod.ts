@@ -101,7 +101,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   readProxyLabels(services, { proxies: inactive.map(([, section]) => section).filter(isTraefik), notes });
   completeRoutes(services, notes);
   settlePorts(services, notes);
-  noteDefaults(services, notes);
+  noteDefaults(services, project);
   for (const name of variables.withheld) {
     notes.add({
       kind: "action",
