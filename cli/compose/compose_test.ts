@@ -282,6 +282,15 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   }
 });
 
+Deno.test("an image on which another build is based is built first, under its name too", async () => {
+  const { builds, reaches } = await readFiles({
+    "compose.yaml": "services: {cron: {image: cron, build: cron}, web: {image: base, build: .}}",
+    "cron/Dockerfile": "FROM base:latest",
+  });
+  assert.deepEqual(builds.map((each) => each.arguments[1]), ["base", builds[1].image]);
+  assert.deepEqual(reaches.map(({ name }) => name), ["--tag base"]);
+});
+
 Deno.test("a service with build has the arguments for docker, podman and buildah", async () => {
   const { builds, folder, application } = await readFiles({
     "compose.yaml": `

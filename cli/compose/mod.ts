@@ -12,6 +12,7 @@ import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { serviceNameOf } from "../parse/values.ts";
+import { withBaseTags } from "./base_images.ts";
 import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
 import { noteDefaults } from "./defaults.ts";
@@ -92,6 +93,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     }
   }
   useBuiltImages(services, name);
+  const orderedBuilds = withBaseTags(builds, { services, reaches });
   linkNetworks(services);
   refuseNamedAddresses(services, model);
   linkServices(services);
@@ -127,7 +129,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     notes: notes.all,
     localMounts: project.localMounts,
     excludedFolders: services.flatMap(({ service }) => service.excludedFolders),
-    builds,
+    builds: orderedBuilds,
     folder: reaches.folder,
     ownsFolder: reaches.isInProject(reaches.folder),
     reaches: reaches.all,

@@ -238,7 +238,7 @@ Deno.test("a starting agent ends the exec processes of an earlier one, but resum
 
   await t.step("it leaves detached processes alone, whose number is limited", async () => {
     const caller = new AbortController();
-    const args = ["sh", "-c", "seq 100000; exec sleep 1000"];
+    const args = ["sh", "-c", "busybox seq 100000 && echo $$ >/tmp/pid; exec sleep 1000"];
     await bench.io.exec(id, { args, isDetached: true, signal: caller.signal });
     const start = () => bench.io.exec(id, { ...SLEEP, isDetached: true, signal: caller.signal });
     // These count from their call, and are canceled before they start.
@@ -248,7 +248,7 @@ Deno.test("a starting agent ends the exec processes of an earlier one, but resum
     await others;
     await restart();
     await eventually("it sleeps", async () => {
-      await using kill = await bench.io.exec(id, { args: ["sh", "-c", "kill $(busybox pidof -o 1 sleep)"] });
+      await using kill = await bench.io.exec(id, { args: ["sh", "-c", "kill $(cat /tmp/pid)"] });
       return await kill.exitCode === 0;
     });
   });

@@ -268,4 +268,40 @@ export const COMMAND_RUNBOOKS: readonly Runbook[] = [
       runs b`,
     expected: "no yes",
   },
+  {
+    name: "printed-config",
+    setup: String.raw`
+      printf '%s\n' "A='a\$b'" B=0440 >app.env
+      echo key >key
+      services "db: {$box, networks: [back]}, app: {$box, env_file: app.env, depends_on: [db], secrets: [key],
+        volumes: ['./key:/key:ro,z', 'data:/d', /scratch]}" $'volumes: {data: }\nnetworks: {back: }\nsecrets: {key: {file: key}}'`,
+    steps: `
+      compose config >whole.yaml
+      compose config --format json >whole.json
+      for file in whole.*; do diff <(docker compose config) <(docker compose -f "$file" config); done
+      quiet -f whole.yaml up -d
+      inside app 'echo $A $B; cat /key'`,
+    expected: "a$b 0440 key",
+  },
+  {
+    name: "job-in-the-background",
+    setup: `services "app: {$box, group_add: ['107'], dns_search: a.test}"`,
+    steps: `
+      id=$(compose run -d --entrypoint 'sh -c' app 'grep -o a.test /etc/resolv.conf; sleep 1d')
+      $TOOL exec -u 5:5 "$id" id -G
+      compose ps -q | wc -l
+      $TOOL logs "$id"
+      $TOOL rm -f "$id" >&2`,
+    expected: "5 107 0 a.test",
+  },
+  {
+    name: "copy-to-replicas",
+    setup: `services "app: {$box, scale: 2}"`,
+    steps: `
+      quiet up -d
+      echo a >f
+      quiet cp f app:/tmp/
+      for id in $(compose ps -q app); do $TOOL exec "$id" cat /tmp/f; done`,
+    expected: "a a",
+  },
 ];

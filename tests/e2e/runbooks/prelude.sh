@@ -19,7 +19,7 @@ compose() {
   while [ $# -gt 0 ] && [ ${#added[@]} = 0 ]; do
     case $1 in
       up) read -ra added <<<"--yes ${UP_FLAGS-}" ;;
-      run) added=(--yes) ;;
+      run | build | pull) added=(--yes) ;;
     esac
     before+=("$1")
     shift

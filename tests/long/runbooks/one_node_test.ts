@@ -2,11 +2,12 @@
 
 import { COMMAND_RUNBOOKS } from "../../e2e/runbooks/commands.ts";
 import { FILE_RUNBOOKS } from "../../e2e/runbooks/files.ts";
+import { MANUAL_RUNBOOKS } from "../../e2e/runbooks/manuals.ts";
 import { follow, loadBox } from "../../e2e/runbooks/runbook.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 
-const RUNBOOKS = [...FILE_RUNBOOKS, ...COMMAND_RUNBOOKS];
+const RUNBOOKS = [...FILE_RUNBOOKS, ...COMMAND_RUNBOOKS, ...MANUAL_RUNBOOKS];
 
 Deno.test("runbooks end as with Docker Compose", async (t) => {
   await using agent = await LiveAgent.start();

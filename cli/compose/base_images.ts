@@ -1,0 +1,41 @@
+import { parseImageName } from "../../agent/trust/policy/pattern.ts";
+import type { ReadService } from "./dependencies.ts";
+import { MAX_FILE_BYTES } from "./limits.ts";
+import { readText, statOf } from "./local_files.ts";
+import type { Reaches } from "./reaches.ts";
+import type { ImageBuild } from "./types.ts";
+import { entryOf, textOf } from "./value.ts";
+
+/** Captures what may name an image in a Dockerfile. */
+const BASE = /(?:^[ \t]*FROM\s+(?:--\S+\s+)*|^[ \t]*ARG\s+\w+=|--from=)(\S+)/gim;
+
+/**
+ * Returns the builds, first those on whose `image` another one builds. Only these get that name in the builder, because it replaces an
+ * image of this machine, which needs consent. Without it, the other build would use an old image, or a stranger's from a registry.
+ */
+export function withBaseTags(
+  builds: readonly ImageBuild[],
+  { services, reaches }: { services: readonly ReadService[]; reaches: Reaches },
+): ImageBuild[] {
+  const tagged = builds.map((build) => {
+    const { section } = services.find(({ service }) => service.template!.imageRef === build.image)!;
+    const image = entryOf(section, "image");
+    if (image === undefined) return build;
+    const isOwn = (text: string) => parseImageName(text)?.name === parseImageName(textOf(image))?.name;
+    if (!builds.some((other) => other !== build && basesOf(other).some(isOwn))) return build;
+    reaches.add("build", `--tag ${textOf(image)}`, image.path);
+    return { ...build, arguments: ["--tag", textOf(image), ...build.arguments] };
+  });
+  return tagged.toSorted((a, b) => Number(builds.includes(a)) - Number(builds.includes(b)));
+}
+
+function basesOf({ arguments: words, dockerfile }: ImageBuild): string[] {
+  const valuesOf = (flag: string) => words.filter((_, index) => words[index - 1] === flag);
+  const [path = `${words.at(-1)}/Dockerfile`] = valuesOf("--file");
+  const text = dockerfile ??
+    (statOf(path)?.isFile ? readText(path, { shown: path, maxBytes: MAX_FILE_BYTES }) : "");
+  return [
+    ...Array.from(text.matchAll(BASE), ([, name]) => name),
+    ...valuesOf("--build-arg").flatMap((entry) => entry.split("=").slice(1)),
+  ];
+}
