@@ -106,6 +106,8 @@ export async function startExec(
         containerId: id,
         execId,
         ...paths,
+        // With empty paths, the writes of the process would fail.
+        ...options.isDetached && { stdout: "/dev/null", stderr: "/dev/null" },
         terminal: tty,
         spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
       }, { signal: options.signal });

@@ -75,6 +75,8 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     env: ["WORDS=grüße 'from' $guest"],
     memoryBytes: 128 * MIB,
     process: { stopSignal: "SIGQUIT" },
+    groups: ["105"],
+    dnsSearch: ["a.test"],
     security: {
       capabilities: ["SYS_ADMIN", "SYS_TIME", "MKNOD", "DAC_OVERRIDE", "CHOWN"].map((name) => `CAP_${name}`),
     },
@@ -114,6 +116,11 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     await session.closeStdin();
     assert.deepEqual(await follow(session).ended, { stdout: "in hush", stderr: "33 /tmp\n", code: 255 });
     assert.deepEqual(await run("sleep 9998 & echo left"), { stdout: "left\n", stderr: "", code: 0 });
+  });
+
+  await t.step("a detached process has the added groups and search domains", async () => {
+    const script = "echo out && id -G | grep -w 105 && grep a.test /etc/resolv.conf";
+    assert.equal(await (await open(script, { isDetached: true, user: "web" })).exitCode, 0);
   });
 
   await t.step("exec says why a command cannot start", async () => {
