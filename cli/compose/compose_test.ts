@@ -282,6 +282,22 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   }
 });
 
+Deno.test("bind.recursive is refused if it would hide or protect something", async () => {
+  const cases = [
+    ["disabled", false, "visible, and may be writable"],
+    ["readonly", true, "not made read-only"],
+    ["enabled", true, "not made read-only"],
+    ["enabled", false, undefined],
+    ["writable", true, undefined],
+  ] as const;
+  for (const [recursive, read_only, risk] of cases) {
+    const volumes = [{ type: "bind", source: "/srv/a", target: "/a", read_only, bind: { recursive } }];
+    const files = { "compose.yaml": JSON.stringify({ services: { a: { image: "a", volumes } } }) };
+    if (risk === undefined) await readFiles(files);
+    else assert.ok((await errorOf(files)).includes(risk));
+  }
+});
+
 Deno.test("an image on which another build is based is built first, under its name too", async () => {
   const { builds, reaches } = await readFiles({
     "compose.yaml": "services: {cron: {image: cron, build: cron}, web: {image: base, build: .}}",

@@ -132,22 +132,6 @@ Deno.test("the first deploy warns in one line of the ports whose clients can app
   assert.deepEqual(await warnings({ site }), []);
 });
 
-Deno.test("an ignored bind.recursive is a warning if it would hide or protect something", async () => {
-  await using project = await projectWith({});
-  const cases = [
-    ["disabled", false, "visible, and may be writable"],
-    ["readonly", true, "not made read-only"],
-    ["enabled", true, "not made read-only"],
-    ["enabled", false, undefined],
-    ["writable", true, undefined],
-  ] as const;
-  for (const [recursive, read_only, risk] of cases) {
-    const volumes = [{ type: "bind", source: "/srv/a", target: "/a", read_only, bind: { recursive } }];
-    const { err } = await project.run({ a: { image: "a", volumes } }, "--yes", "--verbose");
-    assert.equal(/^warning: .*bind\.recursive has no effect: .* are (.*)$/m.exec(err)?.[1], risk, err);
-  }
-});
-
 Deno.test("a dropped protection, and the agent's warnings, are printed beyond the five notes", async () => {
   const sent = [
     "db uses /srv/db of n2; what it wrote on n1 is not copied",

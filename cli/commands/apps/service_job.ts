@@ -35,6 +35,7 @@ import { ask } from "./question.ts";
 import { NotePrinter } from "./notes.ts";
 import { build, validate } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
+import { withExistingBuilds } from "./up.ts";
 import { fillPaths, originOf, planFilling } from "./mounts/filled.ts";
 import { sendImage } from "./mounts/sent_image.ts";
 
@@ -59,7 +60,8 @@ export async function startServiceJob(
   // Standard output belongs to the job.
   const io = { ...streams, out: streams.err };
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
-  const read = await readProject({ ...options, services: [name] }, io);
+  const files = await readProject({ ...options, services: [name] }, io);
+  const read = options.build ? files : await withExistingBuilds(files, api);
   const action = `Cannot run "${read.application.name}/${name}"`;
   const dependencies = options.deps ? withDependencies(read.application.services, [name]).slice(1) : [];
   const [listed] = selectServices(read.application, [name]);

@@ -2,7 +2,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
+import { parseImageName } from "../../../agent/trust/policy/pattern.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { readResolvedFile } from "../../compose/resolved_file.ts";
 import { exitCode } from "../../exit.ts";
@@ -38,9 +38,9 @@ export async function downWithImages(
   const used = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
     sourceRequest?.imageRef || []
   )
-    .map((imageRef) => parseReference(imageRef).name);
+    .map((imageRef) => parseImageName(imageRef)?.name);
   for (const imageRef of new Set(images)) {
-    if (used.includes(parseReference(imageRef).name)) {
+    if (used.includes(parseImageName(imageRef)?.name)) {
       await io.err(formatLines([`kept image ${imageRef}, which is in use`]));
     } else await removeImage(imageRef, { application: application.name, api, io });
   }

@@ -72,6 +72,7 @@ export type RunOptions =
   & {
     mountData?: MountData[];
     rm?: true;
+    build?: true;
     detach?: true;
     pull?: "always" | "missing" | "never";
     deps: boolean;
@@ -223,7 +224,7 @@ export function addRunOptions(command: Command): () => RunOptions {
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
-    .addOption(impliedOption("--build"))
+    .addOption(onlyFlag(new Option("--build", "build the image of a service even if it exists")))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
   return () => whole.opts();
 }

@@ -47,11 +47,13 @@ export function mountEntry(
   for (const option of entry.ignored) {
     const text = `the option ${option} has no effect`;
     const risk = option === "bind.recursive" ? riskOfSubmounts(entry) : undefined;
-    if (risk === undefined) draft.project.notes.detail(entry.item, text);
-    else {draft.project.notes.warning(
+    if (risk !== undefined) {
+      throw invalid(
         entry.item,
-        `${text}: file systems mounted below the source are ${risk}`,
-      );}
+        `${text}: file systems mounted below the source are ${risk}; remove it, and list each that the service needs`,
+      );
+    }
+    draft.project.notes.detail(entry.item, text);
   }
   switch (entry.type) {
     case "tmpfs":

@@ -49,9 +49,10 @@ export const COMMAND_RUNBOOKS: readonly Runbook[] = [
       echo two >v
       quiet up -d
       inside app 'cat /v'
+      compose run --rm app cat /v
       quiet up -d --build
       inside app 'cat /v'`,
-    expected: "one two",
+    expected: "one one two",
   },
   {
     name: "config",
