@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
-import { enterAnew, presentDirectory } from "../runtime/lib/working_directory.ts";
+import { enterAnew, presentDirectory } from "../runtime/lib/processes.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
 /**

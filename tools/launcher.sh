@@ -148,6 +148,6 @@ room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
 # Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
 case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
-# Deno does not start in such a directory. The program enters the path anew; see runtime/lib/working_directory.ts.
+# Deno does not start in such a directory. The program enters the path anew; see runtime/lib/processes.ts.
 [ -z "$former" ] || { cd /proc/fs && export PWD="$former"; }
 exec "$dir/hypercore" run @FLAGS@ "$dir/main.js" "$@"

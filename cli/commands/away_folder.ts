@@ -8,7 +8,7 @@ import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
-import { type PlaceMount, placeMounts } from "../../runtime/volumes/place_mounts.ts";
+import { type PlaceMount, placeMounts } from "../../runtime/volumes/mount_table.ts";
 
 /** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
 export function awayFolder({ files, projectDirectory, cwd }: ComposeInput): PlaceMount | undefined {
@@ -37,6 +37,6 @@ export async function requireFilesHere(
   const reason = own !== undefined
     ? own.absence || "its volume is not mounted yet; try again"
     : `it is no longer the home of "${application}"${home ? `, which is on ${home.node}` : ""}; ` +
-      `"hypercore checkout ${application} ${path}" takes the project back, and "hypercore volume remove ${path}" releases only the path`;
+      `"hypercore checkout ${application} ${path}" takes the project back, and "hypercore volume remove ${path}" deletes only the path`;
   throw new CommandError(`${action}: ${printable(reason, Infinity)}`);
 }

@@ -4,7 +4,7 @@
  */
 
 import { dirname, join, resolve } from "node:path";
-import { placeMounts } from "../../runtime/volumes/place_mounts.ts";
+import { placeMounts } from "../../runtime/volumes/mount_table.ts";
 import { isLink } from "./local_files.ts";
 import type { FolderInPlace } from "./types.ts";
 

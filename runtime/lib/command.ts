@@ -1,7 +1,7 @@
 import { AbortScope, allDone, sleep } from "./async.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
-import { directoryForChild } from "./working_directory.ts";
+import { directoryForChild } from "./processes.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;

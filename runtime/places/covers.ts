@@ -3,16 +3,17 @@
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { locationOf, type Place, PLACE_PREFIX } from "./place_store.ts";
 import {
   type HostMount,
   isFailingMount,
   isHidden,
+  mayBeCover,
   mountId,
   parseMountTable,
+  placeMounts,
   readMountTable,
 } from "../volumes/mount_table.ts";
-import { locationOf, type Place, PLACE_PREFIX } from "./place_store.ts";
-import { mayBeCover, placeMounts } from "../volumes/place_mounts.ts";
 
 const PROBE_TIMEOUT_MS = 30_000;
 

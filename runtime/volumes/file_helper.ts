@@ -1,6 +1,6 @@
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
-import { directoryForChild } from "../lib/working_directory.ts";
+import { directoryForChild } from "../lib/processes.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */

@@ -6,7 +6,6 @@ import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { propagationOf } from "../userns/second_mounts.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
-import { honorsSetuidOrDevices, mountId, mountTree, readMountTable } from "./mount_table.ts";
 import { isWithin, volumePart } from "./names.ts";
 import {
   allowedFolder,
@@ -17,7 +16,16 @@ import {
   setuidRefusal,
 } from "./node_paths.ts";
 import { FILTER_LABEL } from "./setuid_files.ts";
-import { needsPlace, partBehind, type PlaceMount, placeMounts } from "./place_mounts.ts";
+import {
+  honorsSetuidOrDevices,
+  mountId,
+  mountTree,
+  needsPlace,
+  type PlaceMount,
+  placeMounts,
+  readMountTable,
+} from "./mount_table.ts";
+import { partBehind } from "./place_mounts.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { applicationByLabels } from "./application_label.ts";

@@ -1,4 +1,4 @@
-import { isWithin } from "./names.ts";
+import { isSystemPath, isWithin } from "./names.ts";
 
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
 export interface HostMount {
@@ -89,4 +89,34 @@ export function mountId(fd: number): string {
 /** Reports whether setuid bits or device files have an effect on a mount. One that is unknown counts as such. */
 export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
   return !mount?.options.includes("nosuid") || !mount.options.includes("nodev");
+}
+
+/** A covered folder. */
+export interface PlaceMount {
+  path: string;
+  application: string;
+  /** The mount on which every access fails. */
+  failing: HostMount;
+  /** The mount of the live files; absent while they are away. */
+  cover?: HostMount;
+}
+
+/** Returns the covered folders in a mount table, except those that a later mount hides. Touches none of them. */
+export function placeMounts(table = readMountTable()): PlaceMount[] {
+  return table.filter(isFailingMount).map((failing) => ({
+    path: failing.path,
+    application: failing.source.replace("hypercore:", ""),
+    failing,
+    cover: table.find((each) => each.parentId === failing.id && mayBeCover(each)),
+  })).filter(({ failing, cover = failing }) => !isHidden(cover, table));
+}
+
+/** Tells a cover from a disk that was mounted on a failing mount. A volume's files are never the root of their file system. */
+export function mayBeCover(mount: HostMount): boolean {
+  return mount.root !== "/" && !honorsSetuidOrDevices(mount);
+}
+
+/** Reports whether a bind mount of the real path `source` needs the files of a place. One of all of `/` only watches the machine. */
+export function needsPlace(source: string, { path }: Pick<PlaceMount, "path">): boolean {
+  return !isSystemPath(source) && (isWithin(source, path) || isWithin(path, source));
 }

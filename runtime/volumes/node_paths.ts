@@ -5,9 +5,9 @@ import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowl
 import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
-import { honorsSetuidOrDevices, isFailingMount, mountsAt } from "./mount_table.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
-import { awayError, needsPlace, placeMounts } from "./place_mounts.ts";
+import { honorsSetuidOrDevices, isFailingMount, mountsAt, needsPlace, placeMounts } from "./mount_table.ts";
+import { awayError } from "./place_mounts.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;

@@ -13,7 +13,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { presentDirectory } from "../../../runtime/lib/working_directory.ts";
+import { presentDirectory } from "../../../runtime/lib/processes.ts";
 import { inspectOriginal } from "../../../runtime/places/inspection.ts";
 import { PlaceTransitions } from "../../../runtime/places/transitions.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";

@@ -4,7 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
-import { needsPlace, placeMounts } from "../../../runtime/volumes/place_mounts.ts";
+import { needsPlace, placeMounts } from "../../../runtime/volumes/mount_table.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { HomeRecords } from "./home_records.ts";

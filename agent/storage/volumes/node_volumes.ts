@@ -400,7 +400,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const [path] = await places?.pathsOf(name) ?? [];
     if (path === undefined) return;
     throw refuse(
-      `its node still covers ${path} with it; as root there, run "hypercore volume remove ${path}"`,
+      `its node still covers ${path} with it; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
     );
   }
 

@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { RootAccess } from "../../../agent/node/root_access.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { PlaceService } from "../../../proto/gen/hypercore/v1/place_pb.ts";
-import { placeMounts } from "../../../runtime/volumes/place_mounts.ts";
+import { placeMounts } from "../../../runtime/volumes/mount_table.ts";
 import { connectApi } from "../../client/mod.ts";
 import { enteredFolder } from "../../compose/in_place.ts";
 import { CommandError } from "../../exit.ts";

@@ -25,6 +25,6 @@ export function formerHomeFinding({ application, node, folders }: Home): Finding
       someOf(folders.map(({ path }) => path))
     } fails there`,
     remedy: `as root on ${node}, "hypercore checkout ${application} FOLDER" takes the project back, and ` +
-      `"hypercore volume remove ${folders[0].path}" releases that path and keeps the data`,
+      `"hypercore volume remove ${folders[0].path}" releases that path and deletes no data`,
   };
 }

@@ -13,7 +13,7 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { rootAccess } from "./root.ts";
-import { needsPlace } from "../../../../runtime/volumes/place_mounts.ts";
+import { needsPlace } from "../../../../runtime/volumes/mount_table.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 

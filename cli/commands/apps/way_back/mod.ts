@@ -235,7 +235,11 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
   // Otherwise a shell that is still in such a folder would go on reading the volume.
   for (const { volume: name } of released) {
     await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch((error) =>
-      io.err(formatLines([`warning: ${reasonOf(error)}; run "hypercore volume remove ${name}" later`]))
+      io.err(
+        formatLines([
+          `warning: ${reasonOf(error)}; later, "hypercore volume remove ${name}" deletes that outdated copy`,
+        ]),
+      )
     );
   }
   await report({ destinations, released }, writing);
