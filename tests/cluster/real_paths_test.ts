@@ -143,7 +143,10 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await cli("up");
     await cli("run -d -v ./backup:/backup store");
     assert.deepEqual(placed("mail-job"), ["n1 mail_rows ~/mail/backup"]);
-    assert.match(await cli("run --token other -v ./backup:/backup store", { code: 2 }), /only "run" by root/);
+    assert.match(
+      await cli("run --token other -v ./backup:/backup store", { code: 125 }),
+      /only "run" by root/,
+    );
   });
 
   await step("a clone gets neither the application nor its files", async () => {

@@ -657,7 +657,11 @@ export class AppChanges {
           {
             key,
             value: revision,
-            sourceNodes: sourceNodes(revision.services, { ...asked, nodeName: this.#options.nodeName }),
+            sourceNodes: sourceNodes(revision.services, {
+              folders: asked.folders,
+              home: asked.deployed?.home,
+              nodeName: this.#options.nodeName,
+            }),
             covered: asked.deployed &&
               mirroredProject(revision.services.map(({ service }) => service!), moved),
             left,

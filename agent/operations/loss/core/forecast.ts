@@ -5,7 +5,7 @@ import { exclusionOf } from "../../../cluster/state/constraints.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { namedNode, probedPath, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
+import { namedNode, pinnedHome, probedPath, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
 import {
   copiesOf,
   isInSyncOn,
@@ -406,9 +406,11 @@ function ownObstacle(
     case "pinned-folder":
       return {
         reason: `the folder ${failover.folder} pins it to its node`,
-        remedy: folderOwner === undefined
-          ? "copy the folder to other nodes, and set pinned=false"
-          : `make it a service of ${folderOwner}, which has that folder in place`,
+        remedy: folderOwner !== undefined
+          ? `make it a service of ${folderOwner}, which has that folder in place`
+          : pinnedHome(request) !== undefined
+          ? `run "hypercore up --copies 2" as root in the project's folder`
+          : "copy the folder to other nodes, and set pinned=false",
       };
     case "ended":
     case "stopped":
