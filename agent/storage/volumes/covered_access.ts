@@ -13,12 +13,16 @@ export function checkVolumeRole(
   throw denied(
     `${verb} volume`,
     name,
-    "it has the files of a covered folder; use a token with the role admin",
+    "covered folders are closed; use a token with the role admin",
   );
 }
 
 /** Throws `denied` if a token chooses the files of a new volume that could become a covered folder. */
 export function checkNewVolumeName(name: string, client: Principal | undefined): void {
   if (isRoot(client) || !isOfCoveredFolder(name)) return;
-  throw denied("create volume", name, 'names with "--node" belong to covered folders; choose another one');
+  throw denied(
+    "create volume",
+    name,
+    'the names of covered folders, with "--node", are reserved; choose another one',
+  );
 }
