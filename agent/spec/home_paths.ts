@@ -30,6 +30,11 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
   };
 }
 
+/** Returns a request that has the copies on every node. */
+export function awayFromHome(request: VmSpawnRequest): VmSpawnRequest {
+  return { ...request, mounts: request.mounts.filter((mount) => !hasCopy(mount)) };
+}
+
 function hasCopy(mount: Mount): boolean {
   return mount.home !== "" && !isPinned(mount);
 }

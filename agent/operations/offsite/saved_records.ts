@@ -11,6 +11,7 @@ import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts"
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
 import { SETTING_PREFIX } from "../settings/setting_records.ts";
+import { awayFromHome } from "../../spec/home_paths.ts";
 
 const APP = "app/";
 const ROLLOUT = "app-rollout/";
@@ -109,6 +110,11 @@ async function rollOutAgain(
   const key = revisionKey(number, newId());
   const value = create(AppRevisionSchema, {
     ...base.value,
+    // A new node may have the name of the home, but does not have its files.
+    services: base.value.services.map((release) => ({
+      ...release,
+      service: { ...release.service!, template: awayFromHome(release.service!.template!) },
+    })),
     number: BigInt(number),
     createdAtMs: BigInt(nowMs()),
     cause: "recovery",

@@ -1,0 +1,49 @@
+import assert from "node:assert/strict";
+import { create, toBinary } from "@bufbuild/protobuf";
+import {
+  AppRecordSchema,
+  type AppRevision,
+  AppRevisionSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { recoverRecords } from "./saved_records.ts";
+
+type Options = Parameters<typeof recoverRecords>[1];
+
+Deno.test("a recovered service reads its copies, and still needs its written paths", async () => {
+  const bind = { type: "bind", home: "n1" };
+  const mounts = [{ ...bind, target: "/conf", readOnly: true }, {
+    ...bind,
+    source: "/p/data",
+    target: "/data",
+  }];
+  const value = create(AppRevisionSchema, {
+    services: [{
+      service: {
+        name: "web",
+        template: {
+          imageRef: "web:1",
+          mounts,
+          files: [{ record: `content/shop/${"0".repeat(32)}`, target: "/conf" }],
+        },
+      },
+    }],
+  });
+  const added: AppRevision[] = [];
+  const apps = fake<Options["apps"]>({
+    record: () => undefined,
+    rollout: () => undefined,
+    revisions: () => [fake<ReturnType<Options["apps"]["revisions"]>[number]>({ key: "1-a", value })],
+    addRevision: (_name, { value }) => Promise.resolve(void added.push(value)),
+    putRollout: () => Promise.resolve(),
+    putRecord: () => Promise.resolve(),
+  });
+  const record = toBinary(AppRecordSchema, create(AppRecordSchema, { revision: "1-a" }));
+  await recoverRecords(
+    [create(SavedRecordSchema, { key: "app/shop", value: record })],
+    { apps, records: fake<Options["records"]>({ list: () => [] }), newId: () => "b", nowMs: () => 0 },
+  );
+  const template = added[0].services[0].service!.template!;
+  assert.deepEqual([...template.mounts, ...template.files].map(({ target }) => target), ["/data", "/conf"]);
+});
