@@ -155,11 +155,11 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     await until("the path is live", async () => await run(n2, "ls ../slow/data || true") === "go\n");
   });
 
-  await step(t, "an earlier reader is refused first, and shares the folder afterwards", async () => {
+  await step(t, "an earlier reader keeps a folder plain, and a later one shares it", async () => {
     const [reader, owner] = [project("reader", "/srv/both:/data:ro"), project("owner", "/srv/both:/data")];
     const convert = "hypercore up --copies 2 --yes";
     await run(n2, `mkdir /srv/both; touch /srv/both/a; ${reader}; hypercore up --yes`);
-    assert.match(await run(n2, `${owner}; ! ${convert}`), /deploy it again afterwards/);
+    assert.match(await run(n2, `${owner}; ${convert}`), /without mirror or backup: reader.web uses it too/);
     await run(
       n2,
       `hypercore down reader; ${owner}; ${convert}; ${reader}; hypercore up --yes; echo new >/srv/both/a`,
