@@ -20,7 +20,8 @@ export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "ca
 export interface Selection {
   kinds?: readonly OperationKind[];
   volume?: string;
-  application?: string;
+  /** Several if it may belong to any of them. */
+  application?: string | readonly string[];
 }
 
 /** Until disposal, shows the progress of operations on standard error: in place on a terminal, and as further lines elsewhere. */
@@ -74,5 +75,7 @@ function isSelected({ kind, volume, workload }: VolumeOperation, wanted: Selecti
   const { kinds, application } = wanted;
   if (kinds?.every((each) => each !== kind) || volume !== (wanted.volume ?? volume)) return false;
   if (application === undefined) return true;
-  return workload.startsWith(`${application}/`) || volume.split(/[._]/)[0] === application;
+  // Another application can give its volume a name that begins like one of these.
+  const [owner] = workload.includes("/") ? workload.split("/") : volume.split(/[._]/);
+  return [application].flat().includes(owner);
 }

@@ -11,7 +11,10 @@ const LINE = "shop_pg: catching up on n2, 100.0 MiB of 400.0 MiB, 10.0 MiB/s, 30
 function scene() {
   const amounts = { doneBytes: 100 << 20, totalBytes: 400 << 20, bytesPerSecond: 10 << 20 };
   const own = { volume: "shop_pg", workload: "", kind: "catch-up", node: "n2", ...amounts };
-  const operations = [own, { ...own, volume: "blog_pg" }, { ...own, kind: "export" }];
+  const operations = [own, { ...own, volume: "blog_pg" }, { ...own, workload: "blog/db.1" }, {
+    ...own,
+    kind: "export",
+  }];
   const clients = fakeClients(
     VolumeService,
     () => ({ listOperations: () => Promise.resolve({ operations }) }),

@@ -340,7 +340,9 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const pinned = { ...db, template: { publish, constraints: ["node.name=n3"] } };
     await assert.rejects(blog({ db: pinned }, true), /n3: Cannot publish host port "6379\/tcp".*redis/);
     assert.match((await blog({ db }, true)).warnings.join(), /^n3: clients will not reach "db" there.*redis/);
-    assert.deepEqual((await blog({ db })).outcome!.urls, ["blog.example.com:6379"]);
+    assert.deepEqual((await blog({ db })).outcome!.urls, [
+      `${n1.running.cluster.membership.self.address.host}:6379`,
+    ]);
     await until("the check reports it", async () => {
       const { findings } = await clientOf(n1, LossService).check({});
       return findings.some(({ subject, text }) => subject === "n3" && /host port 6379.*redis/.test(text));

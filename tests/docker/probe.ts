@@ -64,12 +64,13 @@ function isReady(pid: number): boolean {
   return inside !== undefined && inside === readOf(pid, "root/dev/shm/pid");
 }
 
-function readOf(pid: number, file: string): string | undefined {
+/** Returns a file below /proc/PID; undefined if it or the process does not exist. */
+export function readOf(pid: number, file: string): string | undefined {
   return unlessGone(() => Deno.readTextFileSync(`/proc/${pid}/${file}`));
 }
 
 /** Returns undefined if the file or the process of an action does not exist. */
-function unlessGone<T>(action: () => T): T | undefined {
+export function unlessGone<T>(action: () => T): T | undefined {
   try {
     return action();
   } catch (error) {

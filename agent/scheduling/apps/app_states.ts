@@ -7,6 +7,7 @@ import {
   AppStateSchema,
   type RevisionState,
   RevisionStateSchema,
+  type RolloutOutcome,
   type ServiceRelease,
   type ServiceState,
   ServiceStateSchema,
@@ -15,6 +16,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isRunning } from "../../cluster/state/core/instances.ts";
 import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
+import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -268,6 +270,8 @@ export interface AppUrlsOptions {
   store: AppStore;
   manager: Pick<WorkloadManager, "url" | "domainUrl">;
   settings: { readonly current: { baseDomain: string } };
+  /** Returns this node's IP address in the cluster. */
+  ownAddress: () => string;
 }
 
 /** Provides the URLs of applications. */
@@ -278,9 +282,21 @@ export class AppUrls {
     this.#options = options;
   }
 
+  /** Returns the fields of a `RolloutOutcome` that say where an application is reached. */
+  outcome(application: string): Pick<RolloutOutcome, "urls" | "nodeHost" | "unregisteredDomain"> {
+    return { urls: this.of(application), ...this.#hosts() };
+  }
+
+  #hosts() {
+    const { settings: { current: { baseDomain } }, ownAddress } = this.#options;
+    const isDefault = [DEFAULT_BASE_URL, INSTALLED_BASE_URL].includes(baseDomain);
+    return { nodeHost: urlHost(ownAddress()), unregisteredDomain: isDefault ? baseDomain : "" };
+  }
+
   /**
    * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain or route, and for each service one of its HTTP
-   * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name.
+   * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name. Names below
+   * an unregistered base domain are given only where neither a domain nor this node's address leads to the service.
    */
   of(application: string): string[] {
     const { store, manager } = this.#options;
@@ -290,14 +306,20 @@ export class AppUrls {
       .filter((service) => replicaCount(service) > 0).map((service) => ({
         ...specOf(service),
         name: service.name,
-      }))
-      .filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
+      }));
+    const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
+    const { nodeHost, unregisteredDomain } = this.#hosts();
     return services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
-      const id = services.length === 1 ? application : serviceLabel(application, name);
-      const open = published.filter(isOpenTcp);
-      const direct = open.length === 0
-        ? []
-        : [publishedUrl(`${id}.${this.#options.settings.current.baseDomain}`, open)];
+      const id = named.length === 1 ? application : serviceLabel(application, name);
+      const host = unregisteredDomain === ""
+        ? `${id}.${this.#options.settings.current.baseDomain}`
+        : nodeHost;
+      const byHost = Map.groupBy(
+        published.filter(({ protocol }) => protocol === "tcp"),
+        ({ hostAddress }) =>
+          hostAddress === undefined || ["0.0.0.0", "::"].includes(hostAddress) ? host : urlHost(hostAddress),
+      );
+      const direct = Array.from(byHost, ([host, mappings]) => publishedUrl(host, mappings));
       if (ports.length === 0) return direct;
       const spec = { ports, ownPorts };
       const urlOf = (domain: string) =>
@@ -309,7 +331,14 @@ export class AppUrls {
           ...direct,
         ];
       }
-      return [...[...domains, ""].map(urlOf), ...direct];
+      if (unregisteredDomain === "") return [...[...domains, ""].map(urlOf), ...direct];
+      // A port of its own answers for any host.
+      const own = { ports: ports.filter(({ hostPort }) => ownPorts.includes(hostPort)), ownPorts };
+      const proxied = [
+        ...domains.map(urlOf),
+        ...own.ports.length > 0 ? [manager.domainUrl(nodeHost, own)] : [],
+      ];
+      return [...proxied.length > 0 ? proxied : [urlOf("")], ...direct];
     });
   }
 }
@@ -317,4 +346,8 @@ export class AppUrls {
 /** Every host name of the nodes leads to a port that is published on all addresses. */
 function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
   return protocol === "tcp" && hostAddress === undefined;
+}
+
+function urlHost(address: string): string {
+  return address.includes(":") ? `[${address}]` : address;
 }

@@ -467,7 +467,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
     imageChoice,
     core: { replicas: () => [] },
     volumeRecords: {},
-    urls: { of: () => [] },
+    urls: { of: () => [], outcome: () => ({}) },
   };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
@@ -479,7 +479,7 @@ async function afterRollout() {
   await store.putRecord("shop", { revision: "1-a" } as never);
   const done = create(AppRolloutSchema, { revision: "1-a", serving: "1-a", phase: "done" });
   await store.putRollout("shop", done, undefined);
-  return { store, core: { replicas: () => [] }, urls: { of: () => [] } };
+  return { store, core: { replicas: () => [] }, urls: { of: () => [], outcome: () => ({}) } };
 }
 
 Deno.test("an application whose revision has not arrived is not taken for one without services", async () => {

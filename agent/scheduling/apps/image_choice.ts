@@ -123,7 +123,11 @@ export class ImageChoice {
     application: string,
     { deployed, isAdmin }: { deployed: readonly Service[]; isAdmin: boolean },
   ): Record<string, string> {
-    const digests = new Map(deployed.map(({ template }) => [template!.imageRef, template!.imageDigest]));
+    const digests = new Map(
+      deployed.filter(({ isDisabled }) => !isDisabled).map((
+        { template },
+      ) => [template!.imageRef, template!.imageDigest]),
+    );
     for (const { name, digest, isSuspended, isFromAdmin } of this.#options.imageRecords.list()) {
       const image = name.replace(/:latest$/, "");
       const isTrusted = !isSuspended && (isFromAdmin || !isAdmin || digests.get(image) === digest);

@@ -155,7 +155,12 @@ export function openApps(options: AppsOptions): Apps {
   const nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const appLocks = new AppLocks({ store, locks, recordSync });
-  const urls = new AppUrls({ store, manager, settings: options.settings });
+  const urls = new AppUrls({
+    store,
+    manager,
+    settings: options.settings,
+    ownAddress: () => cluster.membership.self.address.host,
+  });
   const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
   const versions = new ImageVersionRecords(records);
   const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });

@@ -160,11 +160,11 @@ async function settle(
           texts.join("; ")
         }`,
       };
-    } else if (!instances.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
+    } else if (!instances.values().some(isSurplus)) return { warnings: texts, ...urls.outcome(name) };
     await watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
-  return { urls: urls.of(name) };
+  return urls.outcome(name);
 }
 
 /**

@@ -50,11 +50,17 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(impliedOption("--quiet-pull"))
-    .addOption(impliedOption("--quiet-build"))
+    .addOption(switchOption("--quiet-build", "print no progress"))
     .addOption(impliedOption("--no-color"))
     .action(async (services, options) => {
       const { deploy } = await import("./deploy.ts");
-      finish(await deploy(services, { ...options, isUp: true }, io));
+      finish(
+        await deploy(
+          services,
+          { ...options, isUp: true },
+          options.quietBuild ? { ...io, isQuiet: true } : io,
+        ),
+      );
     });
   deployCommand(program, "deploy").description(
     "build the images, and make an application equal to its Compose files",

@@ -20,6 +20,7 @@ export class NotePrinter {
   /** Actions that the limit has left out. They stay new, so a later deployment prints them. */
   readonly #deferred = new Set<Note>();
   #printedActions = 0;
+  readonly #endings: (() => Promise<void>)[] = [];
   /** Numbers of the notes that were left out since the last summary. */
   #omitted = { answered: 0, actions: 0, details: 0 };
 
@@ -44,6 +45,11 @@ export class NotePrinter {
     if (lines.length > 0) await this.#options.io.err(lines.join(""));
   }
 
+  /** Defers output until after the summary, so that no note follows the command's result. */
+  endWith(print: () => Promise<void>): void {
+    this.#endings.push(print);
+  }
+
   /** Prints one line about the warnings and new notes that were left out since the last call, if there are any. */
   async summarize(): Promise<void> {
     const { answered, actions, details } = this.#omitted;
@@ -55,6 +61,7 @@ export class NotePrinter {
       details > 0 && `${count(details)} no action`,
     ].filter(Boolean);
     if (parts.length > 0) await this.#options.io.err(`--verbose also shows ${parts.join(", and ")}\n`);
+    for (const print of this.#endings.splice(0)) await print();
   }
 
   /** Stores which notes the user has seen. If that fails, says so. */

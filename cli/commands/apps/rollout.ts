@@ -10,9 +10,10 @@ import { type Api, apiError } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import { hasColors, type Io } from "../../io.ts";
-import { printable } from "../../output/mod.ts";
+import { formatLines, printable } from "../../output/mod.ts";
 import { isWarning, type Note, type NoteKind } from "../../output/notes.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
+import { addressLines } from "./addresses.ts";
 import { NotePrinter } from "./notes.ts";
 
 /** Maximum length of a printed problem or log line. */
@@ -82,7 +83,9 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     throw new CommandError(`${action}: the agent did not report a result`);
   }
   if (!rollout.json && !io.isQuiet && outcome !== undefined) {
-    await io.out(outcome.urls.map((url) => `${printable(url)}\n`).join("") + volumesText(outcome.volumes));
+    const text = formatLines(addressLines(outcome, { api, io })) + volumesText(outcome.volumes);
+    if (rollout.notes === undefined) await io.out(text);
+    else notes.endWith(() => io.out(text));
   }
   return exitCode.ok;
 }

@@ -37,7 +37,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
     .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
-  targetCommand(program, "down").description("remove the project's application; its volumes stay")
+  targetCommand(program, "down").description("remove the project's services; their volumes stay")
     .addOption(graceOption())
     .option("-v, --volumes", "also delete its volumes and their data, except the project's folders")
     .addOption(
@@ -56,7 +56,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
       ),
     )
     .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask")))
-    .addOption(impliedOption("--remove-orphans"))
+    .addOption(switchOption("--remove-orphans", "also remove the services that the files lack"))
     .action(async (ids, options) => {
       const run = options.toDocker
         ? (await import("../apps/way_back/mod.ts")).toDocker

@@ -14,7 +14,7 @@ type RemoveOptions = TargetOptions & { force?: true; stop?: true };
 /**
  * Runs `hypercore remove`. Applications and workloads that it names are removed in any state. Services are treated as by Compose's `rm`:
  * only stopped ones lose their replicas, after a question, and `--volumes` means their anonymous volumes. Without names, these are all
- * services of the project.
+ * active services of the project.
  */
 export async function rm(given: readonly string[], options: RemoveOptions, io: Io): Promise<number> {
   const isNamed = given.length > 0 || options.id !== undefined;
@@ -39,7 +39,9 @@ async function projectServices(options: RemoveOptions, io: Io): Promise<string[]
     throw new UsageError("remove what? Give a name, or run this in a project's folder");
   }
   await resolveApplication(undefined, { options, io }); // throws for a stranger's files
-  return [...new Set(project.services.values())].map((service) => `${project.name}/${service}`);
+  return [...new Set(project.activeServices ?? project.services.values())].map((service) =>
+    `${project.name}/${service}`
+  );
 }
 
 /** Returns the selected services that have replicas, unless one runs without `--stop`. */

@@ -17,8 +17,11 @@ export interface MountingService {
   mounts: readonly Mount[];
 }
 
-/** Deletes what `down --volumes` would have deleted of a project that is down already. */
-export async function deleteProjectVolumes(application: string, command: Command): Promise<void> {
+/** Deletes what `down --volumes` would have deleted of a project that is down already, except for the `kept` volumes. */
+export async function deleteProjectVolumes(
+  application: string,
+  { kept = [], ...command }: Command & { kept?: readonly string[] },
+): Promise<void> {
   const { options, io } = command;
   if (await outlineOfFiles(command) === undefined) {
     throw new UsageError(
@@ -36,7 +39,8 @@ export async function deleteProjectVolumes(application: string, command: Command
   const named = mounting.flatMap(({ mounts }) => mounts).map(({ source }) => source)
     .filter((source) => source.startsWith(`${application}_`) && !external.includes(source));
   await deleteVolumes(
-    (name) => named.includes(name) || mounting.some((each) => isAnonymousOf(each, name)),
+    (name) =>
+      !kept.includes(name) && (named.includes(name) || mounting.some((each) => isAnonymousOf(each, name))),
     command,
   );
 }

@@ -1,13 +1,15 @@
 import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppService, type AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
 import { liftUnneededBarrier } from "../apps/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
+import { type ProjectPart, projectPart } from "./project_part.ts";
 import { deleteProjectVolumes } from "./service_volumes.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
@@ -31,19 +33,69 @@ export async function stop(given: readonly string[], options: TargetOptions, io:
   });
 }
 
-/** Runs `hypercore down`: `remove`, by default of the project's application. As in Compose, that need not exist. */
-export async function down(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+/** Runs `hypercore down`: `remove`, by default of the project's active services, and of its application if it has no others. As in Compose, that need not exist. */
+export async function down(
+  given: readonly string[],
+  options: TargetOptions & { removeOrphans?: true },
+  io: Io,
+): Promise<number> {
   if (given.length > 0 || options.id !== undefined) return await remove(given, options, io);
   const name = await resolveApplication(undefined, { options, io });
   const api = connectApi(options, io);
   const { applications } = await api.client(AppService).list({}).catch(
     api.failure(`Cannot remove "${name}"`),
   );
-  if (applications.some((each) => each.name === name)) return await remove([`${name}/`], options, io);
+  const application = applications.find((each) => each.name === name);
+  if (application !== undefined) {
+    const orphans = options.removeOrphans ? "remove" : "as configured";
+    const part = await projectPart(application, { options, io, orphans });
+    if (part.isExact) return await remove([`${name}/`], options, io);
+    return await removePart(application, { ...part, api, options, io });
+  }
   if (options.volumes) await deleteProjectVolumes(name, { api, options, io });
   await liftUnneededBarrier(name, { options, api, io });
   await io.err(`note: there is no application "${name}"\n`);
   return exitCode.ok;
+}
+
+/** Takes down an application that differs from its files. Only volumes that these name for active services are deleted. */
+async function removePart(
+  { name: application, revision, status }: AppState,
+  { own, others, ...command }: ProjectPart & Pick<Targets, "api" | "options" | "io">,
+): Promise<number> {
+  const { api, options, io } = command;
+  // Until a rollout has succeeded, a removal of some services would try the others again.
+  const staying = revision === 0n ? [] : others;
+  const services = staying.length === 0 ? [] : own.map(({ name }) => name);
+  if (services.length > 0 && ["running", "partly stopped"].includes(status)) {
+    // Unlike a removal of replicas, this follows depends_on.
+    const stops = api.client(AppService).stop({ application, services, graceMs: options.grace });
+    await Array.fromAsync(stops).catch(api.failure(`Cannot stop "${application}"`));
+  }
+  const selections = staying.length > 0 && own.length === 0 ? [] : [{ application, services }];
+  const code = await removeTargets({
+    ...command,
+    selections,
+    ids: [],
+    verb: "remove",
+    options: { ...options, volumes: undefined },
+  });
+  if (code !== exitCode.ok) return code;
+  if (options.volumes) {
+    await deleteProjectVolumes(application, {
+      ...command,
+      kept: staying.flatMap(({ volumes }) => Object.keys(volumes)),
+    });
+  }
+  if (staying.length > 0) {
+    const names = staying.map(({ name }) => name).join(", ");
+    await io.err(
+      formatLines([
+        `note: other profiles or files still have ${names}; "hypercore -p ${application} down" removes everything`,
+      ]),
+    );
+  }
+  return code;
 }
 
 async function remove(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {

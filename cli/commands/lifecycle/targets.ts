@@ -6,6 +6,7 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { followRollout, type Rollout } from "../apps/rollout.ts";
 import { resolveNames } from "../project.ts";
+import { projectPart } from "./project_part.ts";
 
 /** Maximum number of workloads that are changed at the same time. */
 const MAX_PARALLEL = 16;
@@ -17,6 +18,12 @@ export type TargetOptions = ClientOptions & { id?: string; grace?: number; volum
 export interface Selection {
   application: string;
   services: string[];
+}
+
+/** A service, or a whole application. */
+interface Part {
+  application: string;
+  service?: string;
 }
 
 /** What a command's arguments name. */
@@ -31,7 +38,7 @@ export interface Targets {
   options: TargetOptions;
 }
 
-/** Sorts a command's arguments by their kind. Without any, it is about the project's application. Throws `UsageError`. */
+/** Sorts a command's arguments by their kind. Without any, it is about the project's active services. Throws `UsageError`. */
 export async function findTargets(
   given: readonly string[],
   { verb, options, io }: Pick<Targets, "verb" | "options" | "io">,
@@ -42,10 +49,13 @@ export async function findTargets(
   if (options.id !== undefined || names.length === 0) names.unshift(requireId(options.id));
   const api = connectApi(options, io);
   const ids: string[] = [];
-  const parts: { application: string; service?: string }[] = [];
+  const parts: Part[] = [];
   for (const text of names.map(requireId)) {
     const name = parseServiceName(text);
-    if (name !== undefined && name.slot === undefined) parts.push(name);
+    const isOfProject = text !== options.id && !given.includes(text) && !given.includes(`${text}/`);
+    if (isOfProject && name?.slot === undefined) {
+      parts.push(...await deployedParts(name ?? { application: text }, { verb, api, options, io }));
+    } else if (name !== undefined && name.slot === undefined) parts.push(name);
     else if (name === undefined && await findApplication(api, text)) parts.push({ application: text });
     else ids.push(text);
   }
@@ -54,6 +64,26 @@ export async function findTargets(
     services: own.every(({ service }) => service) ? own.map(({ service }) => service!) : [],
   }));
   return { selections, ids, verb, api, io, options };
+}
+
+/** Returns what has replicas of the project, or of one of its services. As in Compose, only `start` fails if that is nothing. */
+async function deployedParts(
+  { application, service }: Part,
+  { verb, api, options, io }: Omit<Targets, "selections" | "ids">,
+): Promise<Part[]> {
+  const { services = [] } = await findApplication(api, application) ?? {};
+  const { own, others } = service === undefined
+    ? await projectPart({ services }, { options, io })
+    : { own: services.filter(({ name, replicas }) => name === service && replicas > 0), others: services };
+  if (own.length > 0) {
+    return others.length === 0 ? [{ application }] : own.map(({ name }) => ({ application, service: name }));
+  }
+  const subject = `"${service ?? application}"`;
+  if (verb === "start") {
+    throw new CommandError(`Cannot start ${subject}: it has no container; "hypercore up" creates it`);
+  }
+  await io.err(`note: ${subject} has no container\n`);
+  return [];
 }
 
 /**

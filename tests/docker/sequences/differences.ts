@@ -1,0 +1,58 @@
+import type { Effects } from "./observed_project.ts";
+
+/** A step whose effects differ. */
+export interface Comparison {
+  command: string;
+  docker: Effects;
+  hypercore: Effects;
+  /** What each tool has printed. */
+  output: { docker: string; hypercore: string };
+}
+
+/** A deliberate difference between a command of Docker Compose and that of Hypercore. */
+export interface AllowedDifference {
+  /** The first cell of its row in docs/reference/compose.md. */
+  text: string;
+  /** Reports whether it explains a key of {@linkcode Effects}. Absent if no step of the sequences may show it. */
+  explains?(key: string, comparison: Comparison): boolean;
+  /** Whether the two projects are in different states afterwards. */
+  diverges?: true;
+}
+
+export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
+  text: "`up` never attaches, even without `-d`",
+}, {
+  text:
+    "`up`, `start` and `restart` wait until the services are ready, and fail if one that is needed or was named fails",
+  explains: (key, { command, hypercore, output }) =>
+    key === "success" && hypercore.success === "false" && /restart$|report$/.test(command) &&
+    output.hypercore.includes('"report": it ended with exit code 1'),
+  diverges: true,
+}, {
+  text:
+    "`up` starts new replicas without data before it stops the old ones, and `restart` takes one at a time",
+}, {
+  text: "`up` keeps a service of which only the dependencies have changed",
+  explains: (key, { docker, hypercore, output }) =>
+    key === "web starts" && docker[key]?.includes("new") &&
+    /^(= web +keep|~ web +(scale|update +depends_on))/m.test(output.hypercore) &&
+    docker["web data"] === hypercore["web data"],
+}, {
+  text: "`up` refuses a new service that would write the data of a running orphan",
+  explains: (_key, { docker, output }) =>
+    output.hypercore.includes("would write to the volume") &&
+    Object.keys(docker).filter((key) => /^worker\d* runs$/.test(key)).length > 1,
+  diverges: true,
+}, {
+  text: "A service that has ended runs again in a new container",
+  explains: (key, { docker, hypercore }) =>
+    /^(migrate|report) starts$/.test(key) && docker[key] === "again" && hypercore[key] === "new",
+}, {
+  text: "`start` fails for a service without a container, but not for such a dependency",
+  explains: (_key, { command, output }) =>
+    command.startsWith("start") &&
+    /is missing dependency|has no container/.test(output.docker + output.hypercore),
+  diverges: true,
+}, {
+  text: "`run` starts missing dependencies, but neither updates nor repeats any",
+}];
