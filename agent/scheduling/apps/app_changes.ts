@@ -42,7 +42,7 @@ import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
-import { checkProject, projectContent, readProject } from "./app_projects.ts";
+import { checkProject, projectContent, projectWithOrphans, readProject } from "./app_projects.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import {
@@ -239,7 +239,7 @@ export class AppChanges {
       const { merge } = application;
       const selection = merge === undefined || options.takeOver !== undefined
         ? replaced(services, { current, only })
-        : this.#merged(services, { name, current, only, merge, action });
+        : this.#merged(services, { ...application, current, only, merge, action });
       const { services: all, isChosen } = selection;
       const kept = all.map(({ name }) => name).filter((service) => !isChosen(service));
       const folders = new AppFolders(this.#options).ofNodes(name);
@@ -255,7 +255,7 @@ export class AppChanges {
         ...selection,
         contents,
         deployed: application,
-        project: application.project ?? "",
+        project: selection.project ?? application.project ?? "",
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
         backup,
@@ -270,8 +270,7 @@ export class AppChanges {
   /** Selects the services of `up`. Throws `precondition` if an orphan is in the way. */
   #merged(
     declared: readonly Service[],
-    { name, current, only, merge, action }: {
-      name: string;
+    { name, project, current, only, merge, action }: Pick<Application, "name" | "project"> & {
       current?: Current;
       only: readonly string[];
       merge: Merge;
@@ -288,8 +287,12 @@ export class AppChanges {
     const warning = `these files lack ${
       orphans.join(", ")
     }; such services stay until you add --remove-orphans`;
+    const stored = () => this.#options.store.content(baseOf(current)!.project);
     return {
       services,
+      project: project && orphans.length > 0
+        ? projectWithOrphans(project, { stored: stored(), orphans })
+        : undefined,
       isChosen: (service) => updated.includes(service),
       isStarted: (service) => chosen.includes(service),
       isRerun,

@@ -30,6 +30,23 @@ export function checkProject(project: Project | undefined, action: string): void
   throw refusal(action, "invalid", `its project has more than ${MAX_PROJECT_BYTES} bytes; leave files out`);
 }
 
+/**
+ * Returns the project to keep after a deployment that leaves `orphans`. A further Compose file that is deployed alone does not displace
+ * the `stored` project. Either way, the result names what it lacks.
+ */
+export function projectWithOrphans(
+  given: Project,
+  { stored, orphans }: { stored?: Uint8Array; orphans: readonly string[] },
+): Project {
+  const earlier = stored && fromBinary(ProjectSchema, stored);
+  const [flag, file] = given.arguments;
+  const isFurther = flag === "-f" && earlier?.files.every(({ path }) => path !== file);
+  const [project, lack] = isFurther
+    ? [earlier!, `the Compose file ${file}`]
+    : [given, `the Compose file of ${orphans.join(", ")}`];
+  return { ...project, missing: [...new Set([...project.missing, lack])] };
+}
+
 /** Returns a project as a content of its application. No workload can mount a content with such a name. */
 export function projectContent(project: Project, contentKey: Uint8Array): Content {
   const data = toBinary(ProjectSchema, project);
