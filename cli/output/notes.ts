@@ -22,6 +22,8 @@ export interface Note {
   kind: NoteKind;
   text: string;
   merging?: Merging;
+  /** Whether a deployment to a single node omits it. */
+  isForClusters?: boolean;
 }
 
 /** How a note becomes one sentence with those that say the same about other subjects. */

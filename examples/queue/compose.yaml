@@ -7,6 +7,7 @@ services:
     volumes: [./factors.py:/factors.py:ro]
     ports: ["8082:8080"]
     depends_on: [redis]
+    restart: unless-stopped
     healthcheck:
       test: wget -q -O /dev/null http://127.0.0.1:8080/
       interval: 5s
@@ -16,6 +17,7 @@ services:
     command: python3 /factors.py worker
     volumes: [./factors.py:/factors.py:ro]
     depends_on: [redis]
+    restart: unless-stopped
     deploy:
       replicas: 2
 

@@ -82,7 +82,7 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
     });
   Deno.mkdirSync(dir);
   Deno.writeTextFileSync(`${dir}/compose.yaml`, COMPOSE);
-  const printed = await runCli(["up", "--print-request", "--yes"], { cwd: dir });
+  const printed = await runCli(["deploy", "--print-request", "--yes"], { cwd: dir });
   assert.equal(printed.code, 0, printed.err);
   const request = JSON.parse(printed.out);
   const withTemplate = (fields: object) => {

@@ -127,9 +127,9 @@ export class ClusterCheck {
 
   /**
    * Returns the finding of an application, or of the workload with this name, and then those of the firewalls that surely are in its way.
-   * Asks few nodes, and sends no probes. Throws `not-found`. See `CheckRequest.omits_only_node`.
+   * Asks few nodes, and sends no probes. Throws `not-found`.
    */
-  async of(name: string, signal: AbortSignal, { omitsOnlyNode = false } = {}): Promise<Finding[]> {
+  async of(name: string, signal: AbortSignal): Promise<Finding[]> {
     const { snapshots, apps, appStates, core } = this.#options;
     const snapshot = snapshots.take();
     const workloads = snapshot.workloads.filter((each) =>
@@ -152,8 +152,7 @@ export class ClusterCheck {
       ...workloads.map(({ nodeId }) => nodeId),
       ...[...volumes].flatMap(({ register }) => register.voters.map(({ nodeId }) => nodeId)),
     ]);
-    const hasForecast = !omitsOnlyNode || snapshot.nodes.size > 1;
-    const dying = live.filter(({ id }) => hasForecast && needed.has(id));
+    const dying = live.filter(({ id }) => needed.has(id));
     const sample = sampleOf(live, ({ id }) => needed.has(id));
     await Promise.all([
       snapshots.addBackups(snapshot, volumes, signal),
@@ -170,7 +169,7 @@ export class ClusterCheck {
       firewallFindings(node, ({ certainty }) => certainty === "all")
     );
     return [
-      ...withDown(hasForecast ? ownerFindings({ ...snapshot, workloads }, fates.flat()) : [], down),
+      ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...folders,
       ...firewalls.sort(compareFindings),

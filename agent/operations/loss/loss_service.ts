@@ -29,11 +29,9 @@ export function lossService(
   { check, loss }: { check: ClusterCheck; loss: NodeLoss },
 ): ServiceImpl<typeof LossService> {
   return {
-    async check({ application, triesContainers, omitsOnlyNode }, { signal }) {
+    async check({ application, triesContainers }, { signal }) {
       const findings =
-        await (application === ""
-          ? check.all(signal, { triesContainers })
-          : check.of(application, signal, { omitsOnlyNode }));
+        await (application === "" ? check.all(signal, { triesContainers }) : check.of(application, signal));
       return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
     },
     getOutage: (_request, { signal }) => check.outage(signal),

@@ -167,13 +167,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         planLoss: { role: "admin" },
         declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
       },
-      fields: [
-        rules(CheckRequestSchema, {
-          application: checkedApplication,
-          triesContainers: "free",
-          omitsOnlyNode: "free",
-        }),
-      ],
+      fields: [rules(CheckRequestSchema, { application: checkedApplication, triesContainers: "free" })],
     })],
     peerApis: [peerApi(LossPeerService, {
       methods: lossPeerService({

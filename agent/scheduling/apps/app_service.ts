@@ -5,6 +5,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { CLIENT, clientName, isAdmin, scopeOf } from "../../rpc/principal.ts";
 import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
@@ -55,6 +56,7 @@ export interface AppServiceOptions {
   >;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds">;
+  core: Pick<ClusterCore, "nodes">;
   rollouts: RolloutSources;
   suspensions: Suspensions;
   restarts: Restarts;
@@ -133,6 +135,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       return {
         ...await changes.folders(application, optionsOf(context)),
+        isOnlyNode: options.core.nodes().length === 1,
         home: homes.of(application),
         shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
         sharedVolumes: scopeOf(context) === undefined ? homes.volumesSharedWith(application) : [],

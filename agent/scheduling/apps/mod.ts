@@ -268,6 +268,7 @@ export function openApps(options: AppsOptions): Apps {
     homes,
     imageUpdates,
     imageChoice,
+    core,
     backups: new AppBackups({
       nodeId,
       recordSync,

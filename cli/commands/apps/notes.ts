@@ -9,6 +9,8 @@ export interface NotePrinterOptions {
   isVerbose?: boolean;
   /** File with the notes that the user has seen in earlier deployments. Without one, all notes are new. */
   memoryFile?: string;
+  /** See `Note.isForClusters`. */
+  isOnlyNode?: boolean;
 }
 
 /** Prints the notes of one command to standard error, as their kinds demand, and counts those that it leaves for `--verbose`. */
@@ -38,7 +40,8 @@ export class NotePrinter {
     return this.#all;
   }
 
-  async print(notes: readonly Note[]): Promise<void> {
+  async print(given: readonly Note[]): Promise<void> {
+    const notes = given.filter(({ isForClusters }) => !(isForClusters && this.#options.isOnlyNode));
     this.#all.push(...notes);
     const shown = this.#options.isVerbose ? notes : this.#select(notes);
     const lines = shown.map(({ kind, text }) => `${isWarning(kind) ? "warning" : "note"}: ${text}\n`);

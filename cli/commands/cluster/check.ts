@@ -26,7 +26,7 @@ export async function check(
 }
 
 /**
- * Prints to standard error what happens to an application if one of several nodes dies, and which firewalls are in its way. If that fails, prints only a
+ * Prints to standard error what happens to an application if a node dies, and which firewalls are in its way. If that fails, prints only a
  * warning. After a deployment that `hasFailed`, prints nothing but the firewalls, which may be the cause.
  */
 export async function printForecast(
@@ -34,7 +34,7 @@ export async function printForecast(
   { api, io, notes, hasFailed }: { api: Api; io: Io; notes: Pick<NotePrinter, "print">; hasFailed: boolean },
 ): Promise<void> {
   try {
-    const { findings } = await api.client(LossService).check({ application, omitsOnlyNode: true });
+    const { findings } = await api.client(LossService).check({ application });
     for (const finding of findings) {
       const text = adviceText(finding);
       if (finding.topic === "firewall") {
@@ -44,6 +44,7 @@ export async function printForecast(
         await notes.print([{
           kind: finding.status === "ok" ? "detail" : isForecast ? "warning" : "problem",
           text,
+          isForClusters: isForecast,
         }]);
       }
     }

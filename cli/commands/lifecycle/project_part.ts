@@ -8,7 +8,7 @@ export interface ProjectPart {
   /** Those with replicas that the command is about, and those with replicas that it leaves alone. */
   own: ServiceState[];
   others: ServiceState[];
-  /** Whether the application has exactly the active services of the files. */
+  /** Whether the application has all active services of the files, and no replicas or volumes besides theirs. */
   isExact: boolean;
 }
 
@@ -27,9 +27,15 @@ export async function projectPart(
   const isOwn = ({ name }: ServiceState) =>
     active.includes(name) || (takesOrphans && !outline?.keys?.has(name));
   const present = services.filter(({ replicas }) => replicas > 0);
+  const declared = services.filter(({ name }) => active.includes(name));
   return {
     own: present.filter(isOwn),
     others: present.filter((service) => !isOwn(service)),
-    isExact: services.length === active.length && services.every(({ name }) => active.includes(name)),
+    isExact: declared.length === active.length && present.every(isOwn) &&
+      volumesOf(services).isSubsetOf(volumesOf(declared)),
   };
+}
+
+function volumesOf(services: readonly ServiceState[]): Set<string> {
+  return new Set(services.flatMap(({ volumes }) => Object.keys(volumes)));
 }

@@ -201,7 +201,12 @@ function noteHiddenClients(read: ReadService, notes: Notes): void {
   if (publish.every(({ hostAddress, proxyProtocol }) => proxyProtocol || isLoopback(hostAddress))) return;
   const sentence = (services: string) =>
     `clients that reach a published port through another node appear with a private address, so do not trust private addresses in ${services}`;
-  notes.exposure(portsOf(read), { text: sentence(read.key), subject: read.key, sentence });
+  notes.exposure(portsOf(read), {
+    text: sentence(read.key),
+    subject: read.key,
+    sentence,
+    isForClusters: true,
+  });
 }
 
 /** Notes what a service's ports rule out. */

@@ -37,7 +37,7 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
   if (options.fromDocker || plans.some(({ cover }) => cover.stoppedServices.length > 0)) {
     await journal.begin(plans);
   }
-  const application = plans.length > 1 ? undefined : plans[0].project.application.name;
+  const application = plans.map(({ project }) => project.application.name);
   await using _progress = showProgress(api, { io, application });
   using copyLocks = new DisposableStack();
   let code: number = exitCode.failed;

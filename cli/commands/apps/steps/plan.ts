@@ -34,11 +34,11 @@ export async function deploymentOf(
   const { name } = project.application;
   const isDryRun = options.dryRun === true;
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
-  const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
   const action = `Cannot deploy "${name}"`;
   if (options.fromDocker) checkMove({ ...command, project });
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
+  const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const kind = chooseKind({ ...command, project, known, action });
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind, project, known, action });
