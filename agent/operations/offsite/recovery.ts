@@ -271,6 +271,14 @@ export class Recovery {
           }" as root on a node`,
         );
       }
+      const hasRealPaths = apps.releases(name).some(({ service }) =>
+        pinnedFolders(service!.template!).length > 0
+      );
+      if (rollout.phase === "failed" && home !== undefined && hasRealPaths) {
+        return void outcome.problems.push(
+          `application "${name}" waits for its files; after the checkout, bring them, and run "hypercore up"`,
+        );
+      }
       if (rollout.phase === "failed") {
         const retry = `"hypercore rollback ${name} ${
           apps.revision(name, record.revision)?.number

@@ -171,7 +171,11 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
         typed(fresh, `hypercore recover ${dir}/offsite --key-file ${dir}/key`),
         /hypercore checkout shop \/srv\/shop/,
       );
-      await typed(fresh, "hypercore checkout shop /srv/shop; cd /srv/shop; git pull; hypercore up -d");
+      await typed(fresh, "hypercore checkout shop /srv/shop; cd /srv/shop; git pull");
+      await assert.rejects(
+        typed(fresh, "cd /srv/shop; hypercore up -d"),
+        /keeps running, but cannot fail over yet/,
+      );
       assert.equal(await orders(fresh), "1 2 3");
       assert.match(await typed(fresh, "hypercore checkout notes /srv/notes"), /missing: \/srv\/notes\/data/);
       await assert.rejects(typed(fresh, "cd /srv/notes; hypercore up -d --yes"), /data lacks the files/);
