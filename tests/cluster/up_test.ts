@@ -40,6 +40,9 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
     assert.match(await cli("up", 1), /both have the .*8080.*--remove-orphans removes "web"/);
     await write({ web: WEB, store: server("store:1", DATA), mail });
     assert.match(await cli("up", 1), /"store" would write to the volume shop_data while "db" does/);
+    await cli("stop shop/db");
+    assert.match(await cli("up --copies 2", 1), /would start shop\/db, which is not active/);
+    await cli("start shop/db");
     await cli("up --remove-orphans");
     assert.equal(await running(), "mail:1 store:1 web:1");
   });

@@ -175,6 +175,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "is
   isStarted?: (service: string) => boolean;
   /** See `AppRevision.optional_services`. */
   optionalServices?: string[];
+  /** Orphans and services of inactive profiles that do not run. A change that would start one is refused. */
+  dormant?: string[];
   warnings?: string[];
   /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
   followsNodes?: boolean;
@@ -300,6 +302,9 @@ export class AppChanges {
         ...enabled.filter((service) => !chosen.includes(service) && !running.includes(service)),
         ...sideJobs(services, { chosen, running }),
       ],
+      dormant: enabled.filter((service) =>
+        !running.includes(service) && !declared.some(({ name }) => name === service)
+      ),
       warnings: orphans.length === 0 || merge.ignoresOrphans ? [] : [warning],
     };
   }
@@ -824,6 +829,16 @@ export class AppChanges {
     for (const release of releases) {
       const template = release.service!.template!;
       const isStarted = startsReplicas(release, earlier);
+      // A client that covers folders stops their services itself, after its dry run.
+      if (
+        isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
+        (isDryRun || !next.folders?.volumes.length)
+      ) {
+        const service = `${name}/${release.service!.name}`;
+        const reason =
+          `this would start ${service}, which is not active in these files; first run "hypercore rm ${service}"`;
+        throw refusal(`deploy "${name}"`, "precondition", reason);
+      }
       if (isStarted || changesTemplate(release, earlier)) {
         checkHostRole(template, client);
         checkEntry(template, { store, application: name, client });
