@@ -60,7 +60,7 @@ import type { AppsView } from "./core/apps_core.ts";
 import { isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "./core/limits.ts";
-import { mergeServices, orphanProblem, runningServices, runsOnce, sideJobs } from "./core/merge.ts";
+import { mergeServices, orphanProblem, runningServices, runsOnce, sideJobs } from "./merge.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import {
   changesTemplate,

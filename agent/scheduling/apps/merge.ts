@@ -1,12 +1,12 @@
 /** How `up` merges the services of its files into a deployed application, by the rules of Docker Compose. */
 
-import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Merge, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import { hasEnded } from "../../../cluster/state/core/instances.ts";
-import { commonFolder, writtenFolders } from "../../../spec/folders.ts";
-import { applicationAddresses } from "../check_application.ts";
-import { isSuspended, type Observed } from "./troubles.ts";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Merge, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
+import { commonFolder, writtenFolders } from "../../spec/folders.ts";
+import { applicationAddresses } from "./check_application.ts";
+import { isSuspended, type Observed } from "./core/troubles.ts";
 
 /** The services of an application after a merge. */
 export interface Merged {
