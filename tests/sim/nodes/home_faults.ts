@@ -84,7 +84,7 @@ export const OF_HOMES = {
       await makeHome(world, third);
       holder.start();
       await staysAway(world, { home: holder, waitMs: failbackMs + 60_000 });
-      assert.match((await holder.run("check shop")).out, /no longer its home.*--no-in-place/);
+      assert.match((await holder.run("check shop")).out, /no longer its home.*checkout shop/);
     },
   },
   "a machine dies during the failback": {

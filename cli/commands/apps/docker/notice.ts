@@ -70,7 +70,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const dataOf = (
     project: DockerProject,
   ) => [
-    volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
+    ...volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
       volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
     // A copy of such files could be damaged. writers.ts guards real paths.
