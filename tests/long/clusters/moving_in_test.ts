@@ -75,7 +75,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
   await t.step("a dry run shows the sizes, although Docker has the ports", async () => {
     const { code, out, err } = await shop.hypercore(["up", "--from-docker", "--dry-run"]);
     assert.equal(code, 0, err);
-    assert.match(out, /^! copies Docker's volume shop_data \(20\.\d MiB\)$[^]*^\+ db +create/m);
+    assert.match(out, /^ +copies Docker's volume shop_data \(20\.\d MiB\)$[^]*^\+ db +create/m);
     await assertUndone();
   });
 
@@ -292,7 +292,7 @@ volumes: { data: }`;
     const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
     await start(site);
     assert.match(
-      (await site.hypercore(["up", "--yes"])).err,
+      (await site.hypercore(["up", "--yes", "--no-in-place"])).err,
       /Docker has data of this project, in anonymous volumes and \S+, which it can still write/,
     );
     // Here all nodes see the folder, as if each had one of that name.

@@ -53,7 +53,8 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   const page = async () => (await agent.request({ port: 8088 })).text;
 
   await t.step("a first deployment does not start empty, even with --yes", async () => {
-    const { code, err } = await shop.hypercore(["up", "--yes"]);
+    assert.match((await shop.hypercore(["up", "--yes"])).err, /shop-db-1 writes .*--from-docker/);
+    const { code, err } = await shop.hypercore(["up", "--yes", "--no-in-place"]);
     assert.equal(code, 2, err);
     assert.match(
       err,
@@ -76,7 +77,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
       (await agent.host.run("findmnt", "--list", "--output=TARGET")).stdout,
       new RegExp(`^${shop.dir}`, "m"),
     );
-    assert.match(out, /^! copies Docker's volume shop_data \(.*iB\)$/m);
+    assert.match(out, /^ +copies Docker's volume shop_data \(.*iB\)$/m);
     assert.deepEqual(await shop.containers(), ["db exited unless-stopped", "web exited no"]);
     await until("the port leads to the built image", async () => await page() === "built");
     assert.equal(
@@ -128,14 +129,15 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     const { err } = await shop.hypercore(["up", "--yes", "--no-from-docker"]);
     assert.match(err, /its volumes here are outdated/);
     for (const [, name] of err.matchAll(/volume remove ([^;"]+)/g)) await agent.ok("volume", "remove", name);
-    await succeeds("up", "--from-docker", "--yes", "--no-in-place");
+    const switches = ["uploads", "state"].map((name) => `--mount-data=db:/${name}=switch`);
+    await succeeds("up", "--from-docker", "--yes", "--no-in-place", ...switches);
     assert.equal(await inDb(READ), "newer\nnewer\nnewer\nstopped\n");
   });
 
   await t.step("the data also reaches a Docker that has never had it", async () => {
     await shop.compose("down", "--volumes");
     await Deno.remove(`${shop.dir}/uploads`, { recursive: true });
-    await succeeds(...BACK);
+    await succeeds(...BACK, "--yes");
     await shop.compose("up", "--detach");
     assert.equal(await inDocker(READ), "newer\nnewer\nnewer\nstopped\n");
     assert.equal(await docker.ok("exec", "shop-web-1", "cat", "/cache/page"), "cached\n");
