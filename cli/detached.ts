@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { directoryForChild } from "../runtime/lib/processes.ts";
 
 /**
  * Starts this program with other arguments, outside this terminal and process group. With systemd it also leaves the login session, whose
@@ -14,6 +15,12 @@ export async function startDetached(args: readonly string[]): Promise<void> {
 }
 
 async function succeeds([program, ...args]: readonly string[]): Promise<boolean> {
-  const command = new Deno.Command(program, { args, stdin: "null", stdout: "null", stderr: "null" });
+  const command = new Deno.Command(program, {
+    args,
+    cwd: directoryForChild(),
+    stdin: "null",
+    stdout: "null",
+    stderr: "null",
+  });
   return (await command.spawn().status).success;
 }

@@ -202,6 +202,8 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
   await requireStopped(destinations, writing);
   using held = new DisposableStack();
   const copies = await openCopies(destinations, { ...writing, held });
+  // The copy for a mount point has taken its cover off, to reach the disk below.
+  await api.client(PlaceService).settle({ application });
   await journal.begin([writing]);
   try {
     await fillCopies(copies, writing);
