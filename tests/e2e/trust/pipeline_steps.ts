@@ -45,7 +45,7 @@ export const steps: Steps = async (test, trust) => {
     for (const text of ["first", "second"]) {
       await write("image.tar", ociLayoutTar([{ image: busyboxImage({ text }), name: "latest" }]));
       for (const path of ["large/edited", "conf/file"]) await write(path, `${text}\n`);
-      await ci("up", "--build", "-f", `${dir}/compose.yaml`);
+      await ci("up", "--build", "--no-in-place", "-f", `${dir}/compose.yaml`);
       const files = await ci(
         "exec",
         "site/web",
