@@ -15,7 +15,10 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
   );
   // The other node sees the same files, and would mount them.
   const { nodes } = stack.use(
-    await startNodes(["n1", "n2"], (name) => name === "n2" ? { config: { allowedMounts: [dir] } } : {}),
+    await startNodes(
+      ["n1", "n2"],
+      (name) => name === "n2" ? { config: { allowedMounts: [dir] } } : { config: { failbackMs: 1 } },
+    ),
   );
   const [home] = nodes;
   for (const { engine } of nodes) engine.onExec = withoutShell();
@@ -112,10 +115,29 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     assert.deepEqual(ids(), before);
   });
 
-  await step("only a small read-only path lets its service leave", async () => {
-    await cli("move web --to n2");
-    assert.match(await cli("move db --to n2", { code: 1 }), /~\/shop\/db/);
-  });
+  await step(
+    "only a small read-only path lets its service leave, with a copy, until the home is well",
+    async () => {
+      const given: string[] = [];
+      for (const { name, engine } of nodes) {
+        const create = engine.create.bind(engine);
+        engine.create = (container, options) => {
+          given.push(`${name}: ${container.mounts?.length} mounts, ${container.files?.length} files`);
+          return create(container, options);
+        };
+      }
+      await cli("cordon n1");
+      assert.match(await cli("move web --to n2"), /returns to its files on n1/);
+      assert.match(await cli("restart web"), /runs on n2 with the files of the last deploy/);
+      await cli("uncordon n1");
+      await until(
+        "it is back",
+        () => given.at(-1)!.startsWith("n1") && placed("shop-web").join() === "n1 ~/shop/app.conf",
+      );
+      assert.deepEqual([...new Set(given)], ["n2: 0 mounts, 1 files", "n1: 1 mounts, 0 files"]);
+      assert.match(await cli("move db --to n2", { code: 1 }), /~\/shop\/db/);
+    },
+  );
 
   await step("the same Compose file cannot write the same path under another name", async () => {
     for (const command of ["up", "run -d db"]) {

@@ -4,6 +4,8 @@ export interface Advice {
   args: string[];
   /** Whether its clause says that data is deleted or left behind, so that whoever follows it has agreed. */
   admitsLoss: boolean;
+  /** The command that must come first, if there is one. */
+  after?: string;
 }
 
 const COMMAND = /(?<=["` ]hypercore )[a-z][^"`>]*/g;
@@ -13,7 +15,7 @@ const LOSS = /delet|replaces|without (it|th)|outdated/;
 
 /** Returns the commands that the output of a command names, and that command with each flag that the output names. */
 export function adviceIn(output: string, command: readonly string[]): Advice[] {
-  return output.split(/\n|;|, or(?= )|, and(?= --)/).flatMap((clause) => {
+  return output.split(/\n|;|\. |, or(?= )|, and(?= --)/).flatMap((clause) => {
     const commands = (clause.match(COMMAND) ?? []).map((text) => text.trim().split(" "));
     const flags = (clause.replace(COMMAND, "").match(FLAG) ?? []).map((text) => text.split(" "));
     const base = /deploy (it )?with /.test(clause) && command[0] !== "up" ? ["up", "--yes"] : command;
@@ -21,6 +23,9 @@ export function adviceIn(output: string, command: readonly string[]): Advice[] {
       if (clause.includes(`without ${flag}`)) return [command.filter((each) => each !== flag)];
       return command.includes(flag) ? [] : [base.toSpliced(1, 0, flag, ...value)];
     });
-    return [...commands, ...repeats].map((args) => ({ args, admitsLoss: LOSS.test(clause) }));
+    const after = /^After "(\w+)"/.exec(clause)?.[1];
+    // `cp` needs real containers; see tests/e2e/applications/project_steps.ts.
+    const possible = [...commands, ...repeats].filter(([name]) => name !== "cp");
+    return possible.map((args) => ({ args, after, admitsLoss: LOSS.test(clause) }));
   });
 }

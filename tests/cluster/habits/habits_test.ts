@@ -1,8 +1,8 @@
 /**
  * Crosses each kind of mount with each habit, with the advice that the habit is given, and with a client that is killed at each step.
- * In every cell the service still reads what it wrote, unless the user has agreed or Docker would do the same: see `Site.run`.
+ * In every cell the service still reads what it wrote, unless the user has agreed: see `Site.run`.
  * Without an argument, only {@linkcode GATE_CELLS} run. `tests/long/habits.sh [PATTERN]` runs all cells, or those whose names match.
- * That task has a mount namespace of its own, which the cells with folders in place need.
+ * That task has a mount namespace of its own, which the cells with covered folders need.
  */
 
 import assert from "node:assert/strict";
@@ -15,14 +15,11 @@ import { Site } from "./site.ts";
 
 const GATE_CELLS = [
   "a volume from Docker: a renamed path after down",
-  "a folder of the project: a new clone",
-  "a folder of the project: another user with another umask",
-  "a folder of the project: current data in one checkout, and old data in another",
-  "a folder of the project by its absolute path: another directory",
-  "a small file of the project: another user with another umask",
-  "a small file of the project: rollback",
-  "a small file of the project: run",
-  "a small file in a shared volume: run",
+  "a filled folder: a new clone",
+  "a filled folder: another user with another umask",
+  "a small filled file: another user with another umask",
+  "a small filled file: rollback",
+  "a small filled file: run",
 ];
 /** Number of cells that run at once, because they mostly wait. */
 const CONCURRENT_CELLS = 3;
@@ -33,16 +30,15 @@ const MAX_ADVICE = 3;
 type WithSite = (work: (site: Site) => Promise<void>) => Promise<void>;
 
 const cells = Object.entries(MOUNT_KINDS).flatMap(([row, kind]) =>
-  Object.entries({ ...KILLED_COMMANDS, ...HABITS }).filter(([, { needs }]) => !needs || needs(kind))
+  Object.entries({ ...KILLED_COMMANDS, ...kind.isCovered ? {} : HABITS }).filter(([, { needs }]) =>
+    !needs || needs(kind)
+  )
     .map(([column, habit]) => ({ name: `${row}: ${column}`, kind, habit }))
 ).filter(({ name }) => Deno.args.length > 0 ? name.match(Deno.args.at(-1)!) : GATE_CELLS.includes(name));
 assert(Deno.args.length > 0 || cells.length === GATE_CELLS.length, "a cell of the gate is not in the table");
 
-// Only copies and backups need three nodes, and the first deploy advises them.
-const byNodes = Map.groupBy(
-  cells,
-  ({ name }) => /mirrored|node in place|the first deploy$/.test(name) ? "n1, n2, n3" : "n1",
-);
+// Backups need a further node.
+const byNodes = Map.groupBy(cells, ({ kind }) => kind.isCovered ? "n1, n2, n3" : "n1");
 
 for (const [names, group] of byNodes) {
   Deno.test(`no habit gives a service old or empty data unasked, on ${names}`, async (t) => {
@@ -79,37 +75,23 @@ async function killAtEachStep({ prepare }: KilledCommand, withSite: WithSite): P
     await withSite(async (site) => {
       const args = ["up", "--yes", ...await prepare(site)], before = await site.state();
       do isKilled = await site.kill(step++, args); while (isKilled && await site.state() === before);
-      const overwrites = args.includes("--overwrite");
-      if (!overwrites && (await site.running()).length > 0) await site.serviceWrites();
-      if ((await site.run("up", "--yes")).code !== 0) await follow(wayOut(site), site);
-      if (overwrites) assert(site.isMarkerStored(), "the old data is gone");
+      if ((await site.running()).length > 0) await site.serviceWrites();
+      const again = args.filter((each) => ["up", "--yes", "--no-in-place"].includes(each));
+      if ((await site.run(...again)).code !== 0) await follow(wayOut(site), site);
       await site.serviceWrites();
-      if (!overwrites) await site.run(...args);
+      await site.run(...args);
     });
   }
 }
 
 /** Follows advice, and that of each refusal on the way, until a command succeeds. */
 async function follow(advice: Advice, site: Site): Promise<void> {
-  if (advice.args.includes("--overwrite")) return await overwrite(advice, site);
-  if (advice.args.includes("--copies") && advice.args[0] !== "volume") advice.args.push("--no-in-place"); // see `MountKind.isInPlace`
   site.mayDiffer ||= advice.admitsLoss;
+  if (advice.after !== undefined) await site.ok(advice.after);
   for (let count = 1; (await site.run(...advice.args)).code !== 0; count++) {
     assert(count < MAX_ADVICE, "the advice leads nowhere");
     advice = wayOut(site);
   }
-}
-
-/** Follows the advice of `--overwrite`, which must count, ask, take effect, and keep the old data. */
-async function overwrite({ args, admitsLoss }: Advice, site: Site): Promise<void> {
-  const unasked = await site.run(...args.filter((each) => each !== "--yes"));
-  assert.match(unasked.err, /^! --overwrite \S+ (replaces|deletes) 1 file /m);
-  site.mayDiffer = admitsLoss;
-  await site.ok(...args, "--yes");
-  const fetch = lastAdvice(site).find(({ args }) => args.includes("export"))!;
-  assert((await site.ok(...fetch.args)).out.includes(site.marker), "the old data is gone");
-  await site.serviceWrites();
-  assert.doesNotMatch((await site.ok("up", "--yes")).err, /--overwrite/);
 }
 
 function wayOut(site: Site): Advice {
@@ -119,9 +101,9 @@ function wayOut(site: Site): Advice {
 
 function lastAdvice({ history }: Site): Advice[] {
   const { out, err, args } = history.at(-1)!;
-  // Every deploy repeats these lines, so only the column of the first one follows them.
+  // Every deploy repeats these lines.
   const repeated = /^(warning: if \w+ dies|--verbose ).*/gm;
-  return adviceIn((history.length === 1 ? err : err.replace(repeated, "")) + out, args);
+  return adviceIn(err.replace(repeated, "") + out, args);
 }
 
 /** Adds the commands and their output to the errors of a cell. */

@@ -19,12 +19,12 @@ export class Site implements AsyncDisposable {
   /** The folder in which the user is. */
   cwd: string;
   /** The source that the Compose file there names. */
-  source: string | undefined;
+  source: string;
   /** What the service has written last. */
   marker = "moving day";
-  /** Whether the user has agreed to other data, or Docker would give it too. */
+  /** Whether the user has agreed to other data. */
   mayDiffer = false;
-  /** Path of the data file in place, which must have what the service has written. */
+  /** Path of the data file in a covered folder, which must have what the service has written. */
   livePath: string | undefined;
   /** The commands so far. */
   readonly history: (CliResult & { args: string[] })[] = [];
@@ -36,11 +36,10 @@ export class Site implements AsyncDisposable {
   constructor(private readonly cluster: MountingNodes, readonly kind: MountKind) {
     this.dir = `${cluster.dir}/${this.name}`;
     this.cwd = `${this.dir}/first/${this.name}`;
-    this.source = kind.source?.replace("$PROJECT", this.cwd).replace("$SRV", `${this.dir}/srv`);
+    this.source = kind.source;
     this.define();
     this.editOriginal(this.marker);
-    if (kind.hasNeighbor) write(`${this.cwd}/logs/1`, "log");
-    if (kind.flags?.includes("--from-docker")) this.#addDocker();
+    if (kind.flags.includes("--from-docker")) this.#addDocker();
     cluster.onCreate.set(`${this.name}:1`, ({ id, source }) => {
       this.#files.set(id, source && this.#fileIn(source));
       this.#seen.push(read(this.#files.get(id)));
@@ -49,12 +48,7 @@ export class Site implements AsyncDisposable {
 
   /** Path of the data file at the source; undefined for a volume. */
   get original(): string | undefined {
-    return this.source?.includes("/") ? this.#fileIn(resolve(this.cwd, this.source)) : undefined;
-  }
-
-  /** Whether there is data before the first deploy. */
-  get hasOrigin(): boolean {
-    return this.original !== undefined || this.kind.isConverted === true;
+    return this.source.includes("/") ? this.#fileIn(resolve(this.cwd, this.source)) : undefined;
   }
 
   editOriginal(text: string): void {
@@ -67,10 +61,9 @@ export class Site implements AsyncDisposable {
     const db = {
       image: `${this.name}:1`,
       healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
-      volumes: [this.source === undefined ? "/data" : `${this.source}:/data`],
+      volumes: [`${this.source}:/data`],
       ...keys,
     };
-    if (this.kind.hasNeighbor) db.volumes.push("./logs:/logs");
     write(
       `${this.cwd}/compose.yaml`,
       JSON.stringify({ services: { db }, volumes: { data: {}, "data-renamed": {} } }),
@@ -78,17 +71,16 @@ export class Site implements AsyncDisposable {
   }
 
   /** Changes to a copy of the project's folder. Its name is that of its application. */
-  checkOut(name = this.name): void {
-    const copy = `${this.dir}/second/${name}`;
+  checkOut(): void {
+    const copy = `${this.dir}/second/${this.name}`;
     cpSync(this.cwd, copy, { recursive: true });
     this.cwd = copy;
   }
 
   /** Deploys for the first time, and lets the service write. */
   async moveIn(): Promise<void> {
-    this.mayDiffer = !this.hasOrigin;
-    await this.ok("up", "--yes", ...this.kind.flags ?? []);
-    if (this.kind.isInPlace) this.livePath = this.original;
+    await this.ok("up", "--yes", ...this.kind.flags);
+    if (this.kind.isCovered) this.livePath = this.original;
     await this.serviceWrites();
   }
 
@@ -137,14 +129,6 @@ export class Site implements AsyncDisposable {
     const all = await Promise.all(this.cluster.nodes.map(({ engine }) => engine.list()));
     return all.flat().filter(({ id, status }) => this.#files.has(id) && status === "running").map(({ id }) =>
       id
-    );
-  }
-
-  /** Reports whether any volume of the project on the first node has the marker. */
-  isMarkerStored(): boolean {
-    const dir = `${this.cluster.nodes[0].dataDir}/volumes`, file = this.kind.isFile ? "data" : "rows";
-    return this.#volumes().some((name) =>
-      [file, `data/${file}`].some((path) => read(`${dir}/${name}/data/${path}`) === this.marker)
     );
   }
 
