@@ -266,7 +266,9 @@ export class Forecast {
       };
     }
     const remedy = this.#live.length === 1
-      ? `add a node, which can store backups, or run "hypercore offsite set TARGET"`
+      ? `add a node, which can store backups, or run "hypercore offsite ${
+        this.#snapshot.offsite ? "backup" : "set TARGET"
+      }"`
       : state.sourceRequest!.backup !== undefined
       ? `wait for its next backup, or run "${backupCommand(request, name)}"`
       : request.replica === undefined
