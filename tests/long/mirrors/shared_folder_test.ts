@@ -50,7 +50,7 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
   }
   await run("cd sites/blog; mkdir -p uploads/2027; hypercore up --backup every=1h --yes");
 
-  await step(t, "the plan asks once, and a checkout elsewhere deploys the same", async () => {
+  await step(t, "the plan asks once, and root elsewhere cannot give them that node's folders", async () => {
     assert.match(
       await run("cd tools; ! hypercore up"),
       /! at sees the live files .* stays on n1[^]*"include"/,
@@ -59,7 +59,7 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
     await allSee("first");
     assert.notEqual((await n1.cli(["exec", "tools/around", "touch", "new"])).code, 0);
     assert.doesNotMatch(await run("cd tools; hypercore up"), /sees the live/);
-    assert.equal((await run("cd tools; hypercore up --yes", n2)).match(/ keep\b/g)?.length, 3);
+    assert.match(await run("cd tools; ! hypercore up --yes", n2), /has the files of blog only on n1/);
   });
 
   await step(t, "a writer blocks no move of a plain volume, and loses nothing", async () => {

@@ -45,6 +45,19 @@ export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): 
           "use a named volume or an absolute path outside the project, or add :ro to all mounts of that path",
       );
     }
+    const shared = known.shared.find(({ node, mounts }) =>
+      node !== known.node &&
+      mounts.some(({ mount }) => mount!.source === row.facts!.realPath && mount!.home !== known.node)
+    );
+    if (
+      shared !== undefined &&
+      !known.homes.some(({ node, paths }) => node === known.node && paths.includes(row.facts!.realPath))
+    ) {
+      throw refuse(
+        row.mounts[0].service,
+        `${row.path}, which has the files of ${shared.application} only on ${shared.node}; run this there as root`,
+      );
+    }
     if (row.facts!.type !== "absent") continue;
     for (const bind of bindsIn(row, project.application).filter((each) => isDeployed(each, mounting))) {
       if (bind.mount.createSource) missing.add(row.facts!.realPath);
