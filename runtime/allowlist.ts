@@ -47,7 +47,7 @@ export class Allowlist {
     return privileges.filter((each) => !this.#entries().includes(each));
   }
 
-  /** Reports whether Docker and other programs may make bind mounts of the folders in place. */
+  /** Reports whether Docker and other programs may make bind mounts of the covered folders. */
   allowsDockerMounts(): boolean {
     return this.#entries().includes(DOCKER_MOUNTS);
   }

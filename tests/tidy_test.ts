@@ -64,7 +64,7 @@ const WINGS: Record<string, readonly string[]> = {
     "settings",
   ],
   scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
-  storage: ["places", "mirrors", "backups", "images", "volumes"],
+  storage: ["covers", "mirrors", "backups", "images", "volumes"],
   network: ["entry", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],
   workloads: [],

@@ -11,26 +11,26 @@ import {
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { PlaceConsent } from "../../runtime/places/consent.ts";
-import { leadsTo, mountsOfPlace } from "../../runtime/places/covers.ts";
-import { PlaceTransitions, type Remains } from "../../runtime/places/transitions.ts";
-import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
-import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
+import { CoverConsent } from "../../runtime/covers/consent.ts";
+import { leadsTo, mountsOfCover } from "../../runtime/covers/layers.ts";
+import { CoverTransitions, type Remains } from "../../runtime/covers/transitions.ts";
+import { type Cover, CoverStore, type VolumeAtPath } from "../../runtime/covers/cover_store.ts";
+import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedFolder, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
-import { PlaceMounts } from "../../runtime/places/mod.ts";
+import { CoverMounts } from "../../runtime/covers/mod.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
-export type { Destination, Place };
+export type { Cover, Destination };
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
 /**
- * What root on a node can do without its agent: look at any folder, begin and end folders in place, and change the allowlist as `node allow` does. The
+ * What root on a node can do without its agent: look at any folder, begin and end covered folders, and change the allowlist as `node allow` does. The
  * permissions of files decide that, and no call of the API takes part.
  */
 export class RootAccess {
@@ -129,31 +129,31 @@ export class RootAccess {
     return this.#allowlist.list().stored.includes(projectEntry(folder, { isWritten: true }));
   }
 
-  /** Returns the application's folders in place on this node, also those that wait for a deployment. */
-  async places(): Promise<Place[]> {
-    return (await this.#places.list()).filter(({ application }) => application === this.application);
+  /** Returns the application's covered folders on this node, also those that wait for a deployment. */
+  async covers(): Promise<Cover[]> {
+    return (await this.#covers.list()).filter(({ application }) => application === this.application);
   }
 
-  /** Returns the paths of the application's folders in place that no longer lead to their mounts, and where those are. */
+  /** Returns the paths of the application's covered folders that no longer lead to their mounts, and where those are. */
   async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
-    return (await this.places()).flatMap((place) => {
-      if (!place.isPlaced) return [];
-      const mountPath = mountsOfPlace(place).failing?.path ?? place.path;
-      return leadsTo(place.path, place) ? [] : { path: place.path, mountPath };
+    return (await this.covers()).flatMap((cover) => {
+      if (!cover.isTaken) return [];
+      const mountPath = mountsOfCover(cover).failing?.path ?? cover.path;
+      return leadsTo(cover.path, cover) ? [] : { path: cover.path, mountPath };
     });
   }
 
-  /** See {@linkcode PlaceConsent.obstacle}. */
-  placeObstacle(path: string): Promise<string | undefined> {
-    return new PlaceConsent(this.#places, this.application).obstacle(path);
+  /** See {@linkcode CoverConsent.obstacle}. */
+  coverObstacle(path: string): Promise<string | undefined> {
+    return new CoverConsent(this.#covers, this.application).obstacle(path);
   }
 
-  /** See {@linkcode PlaceConsent.give}. */
-  allowInPlace(
-    folders: readonly PlacedFolder[],
+  /** See {@linkcode CoverConsent.give}. */
+  allowCovers(
+    folders: readonly VolumeAtPath[],
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
-    return new PlaceConsent(this.#places, this.application).give(folders, options);
+    return new CoverConsent(this.#covers, this.application).give(folders, options);
   }
 
   /**
@@ -185,15 +185,15 @@ export class RootAccess {
 
   /** Opens the copy that makes a plain folder or file of a volume. */
   plainCopy(destination: Destination): Promise<PlainCopy> {
-    return PlainCopy.open(destination, this.#places);
+    return PlainCopy.open(destination, this.#covers);
   }
 
-  /** Ends a folder in place, so that its path is gone. See {@linkcode PlaceTransitions.end}. */
-  endPlace(path: string): Promise<void> {
+  /** Ends a covered folder, so that its path is gone. See {@linkcode CoverTransitions.end}. */
+  endCover(path: string): Promise<void> {
     return this.#end([path], "nothing");
   }
 
-  /** Ends these folders in place, by default all, and gives their paths back to the originals. Can be repeated. */
+  /** Ends these covered folders, by default all, and gives their paths back to the originals. Can be repeated. */
   putOriginalsBack(paths?: readonly string[]): Promise<void> {
     return this.#end(paths, "original");
   }
@@ -202,12 +202,12 @@ export class RootAccess {
     paths: readonly string[] | undefined,
     remains: Remains,
   ): Promise<void> {
-    const transitions = new PlaceTransitions(new PlaceMounts(this.dataDir));
-    for (const { id } of await this.#placesAt(paths)) await transitions.end(id, remains);
+    const transitions = new CoverTransitions(new CoverMounts(this.dataDir));
+    for (const { id } of await this.#coversAt(paths)) await transitions.end(id, remains);
   }
 
-  async #placesAt(paths: readonly string[] | undefined): Promise<Place[]> {
-    return (await this.places()).filter(({ path, movedTo }) =>
+  async #coversAt(paths: readonly string[] | undefined): Promise<Cover[]> {
+    return (await this.covers()).filter(({ path, movedTo }) =>
       paths?.some((each) => each === path || each === movedTo) ?? true
     );
   }
@@ -216,8 +216,8 @@ export class RootAccess {
     return new Allowlist({ dataDir: this.dataDir });
   }
 
-  get #places(): PlaceStore {
-    return new PlaceStore(this.dataDir);
+  get #covers(): CoverStore {
+    return new CoverStore(this.dataDir);
   }
 
   #paths(): AllowedPath[] {

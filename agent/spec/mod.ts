@@ -15,7 +15,7 @@ import { type ContainerOptions, parseContainerOptions, parseEnv } from "./contai
 import { parseDomain } from "./domain.ts";
 import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
-import { asRunOn } from "./home_paths.ts";
+import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { reservedMemoryMib, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";

@@ -14,13 +14,13 @@ import {
 import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
 
 /** Identifies a mount within an application. */
-export interface MountPlace {
+export interface MountKey {
   service: string;
   target: string;
 }
 
 /** A mount that would get another source than its guard has. */
-export interface SourceChange extends MountPlace {
+export interface SourceChange extends MountKey {
   guard: GuardedMount;
   given: Mount;
   /** What the user has chosen, now or earlier; undefined if nothing. */
@@ -28,12 +28,12 @@ export interface SourceChange extends MountPlace {
 }
 
 /** Returns `SERVICE:TARGET`, as in `--mount-data` and in messages. */
-export function mountName({ service, target }: MountPlace): string {
+export function mountName({ service, target }: MountKey): string {
   return `${service}:${target}`;
 }
 
 /** Returns the entry for a mount; undefined if there is none. */
-export function entryFor<T extends MountPlace>(place: MountPlace, entries: readonly T[]): T | undefined {
+export function entryFor<T extends MountKey>(place: MountKey, entries: readonly T[]): T | undefined {
   return entries.findLast((each) => mountName(each) === mountName(place));
 }
 
@@ -100,21 +100,21 @@ export function guardsOf(folders: AppFolders, localMounts: readonly LocalMount[]
 
 /** Returns the first guard of a mount; undefined if there is none. */
 export function guardFor(
-  { service, target }: MountPlace,
+  { service, target }: MountKey,
   guards: readonly GuardedMount[],
 ): GuardedMount | undefined {
   return guards.find((each) => each.service === service && each.mount!.target === target);
 }
 
 /** Returns the flags that make one choice for these mounts. */
-export function flagsFor(mounts: readonly MountPlace[], choice: "keep" | "switch"): string {
+export function flagsFor(mounts: readonly MountKey[], choice: "keep" | "switch"): string {
   const quoted = (text: string) => /^[\w./:=@+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
   return mounts.map((mount) => `--mount-data ${quoted(`${mountName(mount)}=${choice}`)}`).join(" ");
 }
 
 /** Returns an error message if a choice names no mount of these services. */
 export function choiceProblem(
-  choices: readonly MountPlace[],
+  choices: readonly MountKey[],
   services: readonly Service[],
 ): string | undefined {
   const unknown = choices.find(({ service, target }) =>

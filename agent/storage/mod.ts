@@ -1,6 +1,6 @@
 /**
  * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
- * places/ shows volumes at the paths from which they came.
+ * covers/ shows volumes at the paths from which they came.
  * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
  * After the death of a node, {@linkcode Takeovers} brings its mirrored volumes here.
  */
@@ -9,7 +9,7 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
-import { blockPlaces } from "../../runtime/places/transitions.ts";
+import { blockCovers } from "../../runtime/covers/transitions.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
@@ -33,7 +33,7 @@ import type { CopyFiles } from "./mirrors/copy_files.ts";
 import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
 import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
-import { Places, type PlacesOptions } from "./places/mod.ts";
+import { Covers, type CoversOptions } from "./covers/mod.ts";
 import { FolderSharers } from "./volumes/folder_sharers.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
@@ -69,7 +69,7 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
-  for (const reason of await blockPlaces(config.dataDir)) log.warn("a covered folder is bare", { reason });
+  for (const reason of await blockCovers(config.dataDir)) log.warn("a covered folder is bare", { reason });
   await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes });
   return { volumes, copyFiles, ...await openBackupStorage(config) };
@@ -129,7 +129,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
     apps:
       & ServiceGroups
       & ServiceDependencies
-      & PlacesOptions["apps"]
+      & CoversOptions["apps"]
       & ShareImagesOptions["apps"]
       & ReadFoldersOptions["apps"]
       & Pick<ClusterVolumesOptions, "coveredFolders">;
@@ -219,8 +219,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     registry,
     log,
   }));
-  const places = volumes.copies.places = stack.add(
-    new Places({
+  const covers = volumes.copies.covers = stack.add(
+    new Covers({
       nodeId,
       nodeName,
       dataDir: config.dataDir,
@@ -258,7 +258,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     groups: mirrors.groups,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     async prepareJoin() {
-      await places.load();
+      await covers.load();
       const continueRestores = await backups.inPlace.load();
       return async () => {
         await volumes.join(

@@ -7,7 +7,7 @@ import type { WorkloadContext } from "./context.ts";
 import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
-import { asRunOn } from "../spec/home_paths.ts";
+import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import { type Action, reconcile } from "./reconcile.ts";

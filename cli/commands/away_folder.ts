@@ -2,20 +2,20 @@
 
 import { resolve } from "node:path";
 import { connectApi } from "../client/mod.ts";
-import { enteredFolder } from "../compose/in_place.ts";
+import { enteredFolder } from "../compose/covered_folders.ts";
 import type { ComposeInput } from "../compose/types.ts";
 import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
-import { type PlaceMount, placeMounts } from "../../runtime/volumes/mount_table.ts";
+import { type MountedCover, mountedCovers } from "../../runtime/volumes/mount_table.ts";
 
 /** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
-export function awayFolder({ files, projectDirectory, cwd }: ComposeInput): PlaceMount | undefined {
+export function awayFolder({ files, projectDirectory, cwd }: ComposeInput): MountedCover | undefined {
   if (Deno.build.os !== "linux") return undefined;
   return enteredFolder(
     resolve(cwd, files.at(0) ?? projectDirectory ?? "."),
-    placeMounts().filter(({ cover }) => !cover),
+    mountedCovers().filter(({ live }) => !live),
   );
 }
 

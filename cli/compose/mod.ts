@@ -136,7 +136,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     ownIfNew,
     realPaths: reaches.realPaths,
     readPaths: [...reaches.readPaths],
-    inPlace: reaches.inPlace,
+    covered: reaches.covered,
   };
 }
 

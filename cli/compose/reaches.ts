@@ -4,7 +4,7 @@ import { printable } from "../output/mod.ts";
 import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { isLink, readText, statOf } from "./local_files.ts";
-import type { FolderInPlace, Reach } from "./types.ts";
+import type { CoveredFolder, Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
@@ -30,11 +30,11 @@ export class Reaches {
   readonly readFiles = new Map<string, ReadFile>();
   /** The files and folders whose content decides what is deployed. */
   readonly readPaths = new Set<string>();
-  readonly inPlace: readonly FolderInPlace[];
+  readonly covered: readonly CoveredFolder[];
 
   /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
-  constructor(folder: string, { home, inPlace }: { home?: string; inPlace: readonly FolderInPlace[] }) {
-    this.inPlace = inPlace;
+  constructor(folder: string, { home, covered }: { home?: string; covered: readonly CoveredFolder[] }) {
+    this.covered = covered;
     this.#given = folder;
     this.folder = realPath(folder);
     // A Compose file that was downloaded to such a folder does not own the files around it.

@@ -25,7 +25,7 @@ export interface ComposeInput {
 }
 
 /** A folder of this machine that shows the live files of an application, or fails while they are on another node. */
-export interface FolderInPlace {
+export interface CoveredFolder {
   /** Absolute, without symbolic links. */
   path: string;
   application: string;
@@ -58,7 +58,7 @@ export interface ComposeApplication {
   /** Those of them that a deployment reads for itself, such as env files and build contexts; not those that are only mounted. */
   readPaths: readonly string[];
   /** Those of all applications. */
-  inPlace: readonly FolderInPlace[];
+  covered: readonly CoveredFolder[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */

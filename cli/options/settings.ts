@@ -36,7 +36,7 @@ export async function applySettings(
   for (const option of command.options) {
     const flag = option.name();
     if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
-    // A mistake in another setting must not leave folders in place bare.
+    // A mistake in another setting must not leave covered folders bare.
     if (guardFolders && flag !== "data-dir") continue;
     const fromEnv = env(envName(flag));
     if (fromEnv !== undefined && fromEnv !== "") {

@@ -5,7 +5,7 @@ import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
-import { PLACE_PREFIX } from "../places/place_store.ts";
+import { COVER_PREFIX } from "../covers/cover_store.ts";
 import { readIfThere } from "./lost_processes.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
@@ -22,7 +22,7 @@ export interface Deadline {
   heartbeat?: { copyId: string; leaseMs: number };
 }
 
-/** Deadlines by the id of a container, or of a folder in place. Each has at least one, and ends at the first. */
+/** Deadlines by the id of a container, or of a covered folder. Each has at least one, and ends at the first. */
 export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 
 /** Ends containers at deadlines, whether or not the agent runs. */
@@ -111,7 +111,7 @@ export class WatchdogFence implements Fence {
       `${root}/${containerdNamespace}`,
       await Deno.realPath(stateDir),
       heartbeatRecord(),
-      PLACE_PREFIX,
+      COVER_PREFIX,
       String(WAIT_SECONDS),
     ];
     const env = { PATH: "/usr/bin:/bin" };

@@ -10,7 +10,7 @@
 # Times are seconds in /proc/uptime, rounded down. It wakes when a second begins; at any other moment, a container could outlive its lease
 # by up to a second.
 # shellcheck shell=sh
-place_prefix=$5
+cover_prefix=$5
 stall_seconds=$6
 
 # is_renewed RECORD NOW_SECONDS LEASE_SECONDS: reads the record of a heartbeat (runtime/mirror/heartbeat.ts), and so never waits for the
@@ -37,10 +37,10 @@ end_waiting_volumes() {
   done
 }
 
-# end_place ID COPY_DIR: uncovers the failing mount of a covered folder (runtime/places/covers.ts). If the volume is mirrored, it also ends
+# end_cover ID COPY_DIR: uncovers the failing mount of a covered folder (runtime/covers/layers.ts). If the volume is mirrored, it also ends
 # its front end, after which nothing waits for a mirror, and shuts its file system down without a flush (FS_IOC_SHUTDOWN), so that open
 # files fail too. It does nothing if the folder is not covered.
-end_place() {
+end_cover() {
   covers=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
     grep -a "^[0-9]* $failing " /proc/self/mountinfo
   done)
@@ -60,11 +60,11 @@ while [ -e "$1" ]; do
     [ "$now" -ge "$deadline" ] || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
-    case $id in "$place_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
+    case $id in "$cover_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
     # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
-    case $id in "$place_prefix"*) end_place "$id" "$3/mirrors/$copy" & continue ;; esac
+    case $id in "$cover_prefix"*) end_cover "$id" "$3/mirrors/$copy" & continue ;; esac
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"

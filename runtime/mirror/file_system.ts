@@ -10,7 +10,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
-import { coversIn, openMount } from "../places/covers.ts";
+import { liveMountsIn, openMount } from "../covers/layers.ts";
 import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
@@ -346,7 +346,7 @@ export class FileSystem {
   async #uncover(signal?: AbortSignal): Promise<void> {
     const table = readMountTable();
     const own = table.find(({ path }) => path === this.#root);
-    for (const cover of coversIn(table).filter(({ device }) => device === own?.device)) {
+    for (const cover of liveMountsIn(table).filter(({ device }) => device === own?.device)) {
       try {
         using opened = openMount(cover);
         await detach(opened.path, signal);
@@ -412,7 +412,7 @@ export class FileSystem {
   #mountPoints(): string[] {
     const mounts = readMountTable();
     const own = mounts.find(({ path }) => path === this.#root);
-    const covers = coversIn(mounts);
+    const covers = liveMountsIn(mounts);
     return mounts.filter((each) => each.device === own?.device && !covers.includes(each)).map(({ path }) =>
       path
     );

@@ -18,14 +18,14 @@ import {
 import { FILTER_LABEL } from "./setuid_files.ts";
 import {
   honorsSetuidOrDevices,
+  type MountedCover,
+  mountedCovers,
   mountId,
   mountTree,
-  needsPlace,
-  type PlaceMount,
-  placeMounts,
+  needsCover,
   readMountTable,
 } from "./mount_table.ts";
-import { partBehind } from "./place_mounts.ts";
+import { partBehind } from "./foreign_covers.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { applicationByLabels } from "./application_label.ts";
@@ -75,7 +75,7 @@ export class FolderMounts {
       if (mount.isReadOnly || mount.type !== "bind") return false;
       const allowed = allowlist.paths(applicationByLabels(labels));
       return needsSetuidGuard(mount, { allowed, obstacle: undefined }) &&
-        (honorsSetuid(mount, allowed) || placeMounts().some((place) => needsPlace(mount.source, place)));
+        (honorsSetuid(mount, allowed) || mountedCovers().some((cover) => needsCover(mount.source, cover)));
     });
   }
 
@@ -170,8 +170,8 @@ export class FolderMounts {
       { path, access: mount.options.includes("ro") ? "ro" : "rw" },
       application,
     );
-    const places = placeMounts().filter((place) => needsPlace(path, place));
-    if (places.length > 0) return { copy: this.#mountWithPlaces(mount, { places, target }), hasSetuid: true };
+    const covers = mountedCovers().filter((cover) => needsCover(path, cover));
+    if (covers.length > 0) return { copy: this.#mountWithCovers(mount, { covers, target }), hasSetuid: true };
     using outer = openWithoutLinks(folder);
     using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
@@ -183,39 +183,39 @@ export class FolderMounts {
     };
   }
 
-  /** Mounts a path that is in a folder in place, or around some. Their mounts are unbindable, so the files come from their volumes. */
-  #mountWithPlaces(
+  /** Mounts a path that is in a covered folder, or around some. Their mounts are unbindable, so the files come from their volumes. */
+  #mountWithCovers(
     given: SpecMount,
-    { places, target }: { places: readonly PlaceMount[]; target: string },
+    { covers, target }: { covers: readonly MountedCover[]; target: string },
   ): SpecMount {
     const { calls } = this.#options;
     const path = posix.resolve("/", given.source);
     // The changes below must not reach the node.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
-    const outer = places.find((place) => isWithin(path, place.path));
+    const outer = covers.find((cover) => isWithin(path, cover.path));
     using opened = outer ? this.#openLive(outer, path) : openWithoutLinks(path);
     const { copy, tree } = this.#copy(mount, { opened, target });
     using root = openRoot(target);
-    for (const [index, place] of outer ? [] : places.entries()) {
-      const subpath = posix.relative(path, place.path);
-      // The copy has the failing mount, whose owners no user namespace can translate, and perhaps its cover.
+    for (const [index, cover] of outer ? [] : covers.entries()) {
+      const subpath = posix.relative(path, cover.path);
+      // The copy has the failing mount, whose owners no user namespace can translate, and perhaps its live mount.
       for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
         using top = root.open(subpath);
         calls.unmount(top.path);
       }
-      using live = this.#openLive(place, place.path);
+      using live = this.#openLive(cover, cover.path);
       using point = root.open(subpath);
       calls.bind(this.#copy(mount, { opened: live, target: `${target}-${index}` }).copy.source, point.path);
     }
     return copy;
   }
 
-  /** Opens the live file at a path in a place, without following links. */
-  #openLive(place: PlaceMount, path: string): ForeignFile {
+  /** Opens the live file at a path in a cover, without following links. */
+  #openLive(cover: MountedCover, path: string): ForeignFile {
     const volumesDir = Deno.realPathSync(this.#options.volumesDir);
-    const { dataPath, subpath } = partBehind(place, { table: readMountTable(), volumesDir });
+    const { dataPath, subpath } = partBehind(cover, { table: readMountTable(), volumesDir });
     using data = openRoot(dataPath);
-    return data.open(posix.join(subpath, posix.relative(place.path, path)));
+    return data.open(posix.join(subpath, posix.relative(cover.path, path)));
   }
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */

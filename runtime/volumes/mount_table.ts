@@ -56,9 +56,9 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }
 
-/** Reports whether a mount is the one that lies beneath a covered folder; see runtime/places/covers.ts. Any user can choose that type. */
+/** Reports whether a mount is the one that lies beneath a covered folder; see runtime/covers/layers.ts. Any user can choose that type. */
 export function isFailingMount({ type, superOptions }: HostMount): boolean {
-  return type.startsWith("fuse.place_") && superOptions.includes("user_id=0");
+  return type.startsWith("fuse.cover_") && superOptions.includes("user_id=0");
 }
 
 /** Reports whether the path of a mount leads elsewhere, because something was mounted on it or on a folder around it. */
@@ -92,31 +92,31 @@ export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
 }
 
 /** A covered folder. */
-export interface PlaceMount {
+export interface MountedCover {
   path: string;
   application: string;
   /** The mount on which every access fails. */
   failing: HostMount;
   /** The mount of the live files; absent while they are away. */
-  cover?: HostMount;
+  live?: HostMount;
 }
 
 /** Returns the covered folders in a mount table, except those that a later mount hides. Touches none of them. */
-export function placeMounts(table = readMountTable()): PlaceMount[] {
+export function mountedCovers(table = readMountTable()): MountedCover[] {
   return table.filter(isFailingMount).map((failing) => ({
     path: failing.path,
     application: failing.source.replace("hypercore:", ""),
     failing,
-    cover: table.find((each) => each.parentId === failing.id && mayBeCover(each)),
-  })).filter(({ failing, cover = failing }) => !isHidden(cover, table));
+    live: table.find((each) => each.parentId === failing.id && mayBeLive(each)),
+  })).filter(({ failing, live = failing }) => !isHidden(live, table));
 }
 
-/** Tells a cover from a disk that was mounted on a failing mount. A volume's files are never the root of their file system. */
-export function mayBeCover(mount: HostMount): boolean {
+/** Tells a live mount from a disk that was mounted on a failing mount. A volume's files are never the root of their file system. */
+export function mayBeLive(mount: HostMount): boolean {
   return mount.root !== "/" && !honorsSetuidOrDevices(mount);
 }
 
-/** Reports whether a bind mount of the real path `source` needs the files of a place. One of all of `/` only watches the machine. */
-export function needsPlace(source: string, { path }: Pick<PlaceMount, "path">): boolean {
+/** Reports whether a bind mount of the real path `source` needs the files of a cover. One of all of `/` only watches the machine. */
+export function needsCover(source: string, { path }: Pick<MountedCover, "path">): boolean {
   return !isSystemPath(source) && (isWithin(source, path) || isWithin(path, source));
 }

@@ -6,8 +6,8 @@ import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
-import { honorsSetuidOrDevices, isFailingMount, mountsAt, needsPlace, placeMounts } from "./mount_table.ts";
-import { awayError } from "./place_mounts.ts";
+import { honorsSetuidOrDevices, isFailingMount, mountedCovers, mountsAt, needsCover } from "./mount_table.ts";
+import { awayError } from "./foreign_covers.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;
@@ -184,12 +184,12 @@ export async function realPaths(paths: readonly string[]): Promise<string[]> {
   return found;
 }
 
-/** Throws `unavailable` if one of these paths is at, in or around a folder in place whose files are away. */
+/** Throws `unavailable` if one of these paths is at, in or around a covered folder whose files are away. */
 export async function requireLiveFiles(paths: readonly string[]): Promise<void> {
-  const away = placeMounts().filter(({ cover }) => cover === undefined);
+  const away = mountedCovers().filter(({ live }) => live === undefined);
   const sources = away.length > 0 ? await realPaths(paths) : [];
-  const place = away.find((each) => sources.some((source) => needsPlace(source, each)));
-  if (place !== undefined) throw awayError(place);
+  const cover = away.find((each) => sources.some((source) => needsCover(source, each)));
+  if (cover !== undefined) throw awayError(cover);
 }
 
 /** Resolves the symbolic links in a path, whose end may be missing. Throws `precondition` for a link in an allowed folder. */

@@ -7,7 +7,7 @@ import { MixedBuilds } from "../faults/mixed_builds.ts";
 import { COMMITS } from "../support/commits.ts";
 import { postgresImage } from "../support/postgres.ts";
 import { machineFacts } from "./support/agent.ts";
-import { Place, type PlaceKind } from "./support/mirror_place.ts";
+import { MeasuredStorage, type PlaceKind } from "./support/mirror_place.ts";
 import { median } from "./support/stats.ts";
 
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 3);
@@ -70,10 +70,10 @@ export async function mirrorBench(): Promise<string> {
   const delays = selected("HYPERCORE_DELAYS", [20, 5, 1, 0]);
   await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false] });
   await using stack = new AsyncDisposableStack();
-  const image = await postgresImage(["pg_basebackup"]), places: Place[] = [];
+  const image = await postgresImage(["pg_basebackup"]), places: MeasuredStorage[] = [];
   for (const kind of kinds) {
     const bundle = kind.endsWith("-before") ? before! : builds.bundleOf(0);
-    places.push(stack.use(await Place.start(kind, { bundle, image })));
+    places.push(stack.use(await MeasuredStorage.start(kind, { bundle, image })));
   }
   const rates = await rateTable(places, { rows, delays }), facts = machineFacts();
   const imports = await importTable(places.filter(({ kind }) => kind !== "directory"), rows);
@@ -82,7 +82,7 @@ export async function mirrorBench(): Promise<string> {
 }
 
 async function rateTable(
-  places: Place[],
+  places: MeasuredStorage[],
   { rows, delays }: { rows: string[]; delays: number[] },
 ): Promise<string> {
   const ratios =
@@ -114,8 +114,8 @@ async function rateTable(
 
 /** Returns the rate of each round. Leaves out a place whose mirror was dropped, which would raise it. */
 async function inTurns(
-  places: Place[],
-  measure: (place: Place) => Promise<number>,
+  places: MeasuredStorage[],
+  measure: (place: MeasuredStorage) => Promise<number>,
 ): Promise<Map<PlaceKind, number[]>> {
   const results = new Map(places.map(({ kind }): [PlaceKind, number[]] => [kind, []]));
   for (const place of places) await place.untilInSync();
@@ -131,7 +131,7 @@ async function inTurns(
   return results;
 }
 
-async function importTable(places: Place[], rows: string[]): Promise<string> {
+async function importTable(places: MeasuredStorage[], rows: string[]): Promise<string> {
   const lines = [];
   for (const [row, { title, script }] of Object.entries(IMPORTS)) {
     if (!rows.includes(row)) continue;
@@ -145,7 +145,7 @@ async function importTable(places: Place[], rows: string[]): Promise<string> {
 }
 
 /** Returns the seconds that an import takes, and those of the longest commit of each kind meanwhile. */
-async function commitsDuring(place: Place, script: string): Promise<Record<string, string>> {
+async function commitsDuring(place: MeasuredStorage, script: string): Promise<Record<string, string>> {
   await place.delay(0);
   await place.untilInSync();
   using files = new DisposableStack();
@@ -179,7 +179,7 @@ async function commitsDuring(place: Place, script: string): Promise<Record<strin
 }
 
 /** Commits rows until the import ends, and returns the longest time, seconds. */
-async function longestInsert(place: Place): Promise<number> {
+async function longestInsert(place: MeasuredStorage): Promise<number> {
   const output = await place.sh(`while [ -e /tmp/importing ]; do
     echo 'insert into pgbench_history default values;'; usleep ${1_000 * PAUSE_MS}
   done | psql -v ON_ERROR_STOP=1 -c '\\timing' -f -`);
@@ -190,7 +190,7 @@ async function longestInsert(place: Place): Promise<number> {
 function transactions(
   clients: number,
   { beside = ":" } = {},
-): (place: Place) => Promise<number> {
+): (place: MeasuredStorage) => Promise<number> {
   return async (place) => {
     // What is left to flush must not fall into the turn of another place.
     const output = await place.sh(`pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS} &
@@ -200,7 +200,7 @@ function transactions(
 }
 
 /** Overwrites every fourth page of a file and syncs it, as a checkpoint does. */
-async function scatteredPages(place: Place): Promise<number> {
+async function scatteredPages(place: MeasuredStorage): Promise<number> {
   using file = await place.open("table");
   const page = randomBytes(PAGE_BYTES);
   // In small writes, so that the page cache has small folios, as with a database.
@@ -219,14 +219,14 @@ async function scatteredPages(place: Place): Promise<number> {
   return pages / seconds;
 }
 
-async function sequentialWrites(place: Place): Promise<number> {
+async function sequentialWrites(place: MeasuredStorage): Promise<number> {
   using file = await place.open("written");
   await file.truncate();
   await file.sync();
   return WRITE_MIB / await secondsOf(() => fill(file, WRITE_MIB));
 }
 
-async function sequentialReads(place: Place): Promise<number> {
+async function sequentialReads(place: MeasuredStorage): Promise<number> {
   using file = await place.open("read");
   if (file.statSync().size === 0) await fill(file, READ_MIB);
   await place.uncache("read");
@@ -250,7 +250,7 @@ async function secondsOf(work: () => unknown): Promise<number> {
 }
 
 /** A standby gets only what PostgreSQL writes. */
-function hasRow({ kind }: Place, row: string): boolean {
+function hasRow({ kind }: MeasuredStorage, row: string): boolean {
   return kind !== "standby" || row.startsWith("pg");
 }
 

@@ -37,9 +37,9 @@ function projectOn(node: TestNode, name: string) {
       assert.equal(result.code, code, result.out + result.err);
       return result.out + result.err;
     },
-    covered: async () => (await root.places()).map(({ path }) => path),
+    covered: async () => (await root.covers()).map(({ path }) => path),
     async dataOf(folder: string) {
-      const { volume } = (await root.places()).find(({ path }) => path === folder)!;
+      const { volume } = (await root.covers()).find(({ path }) => path === folder)!;
       return `${node.dataDir}/volumes/${volume}/data`;
     },
     mounts: () =>
@@ -47,7 +47,7 @@ function projectOn(node: TestNode, name: string) {
         .flatMap(({ workload }) => workload.sourceRequest!.mounts)
         .map(({ target, type, subpath }) => `${target} ${type} ${subpath}`.trim()).sort(),
     async [Symbol.asyncDispose]() {
-      for (const { path } of await root.places()) await root.endPlace(path);
+      for (const { path } of await root.covers()) await root.endCover(path);
       await removeWithMounts(dir);
     },
   };

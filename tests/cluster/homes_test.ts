@@ -3,10 +3,10 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { OFFSITE_SETTINGS } from "../../agent/storage/backups/backup_records.ts";
-import { releasePlaces } from "../../agent/storage/places/whole_node.ts";
+import { releaseCovers } from "../../agent/storage/covers/whole_node.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { OffsiteSettingsSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { PlaceStore } from "../../runtime/places/place_store.ts";
+import { CoverStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
 import { startMountingNodes } from "./habits/mounting_nodes.ts";
 import { untilRecordsAgree } from "./nodes.ts";
@@ -29,7 +29,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   );
   const { nodes, nodes: [n1, n2], onCreate } = stack.use(await startMountingNodes(["n1", "n2"]));
   for (const { dataDir } of nodes) {
-    stack.defer(async () => void await Array.fromAsync(releasePlaces(dataDir)));
+    stack.defer(async () => void await Array.fromAsync(releaseCovers(dataDir)));
   }
   let files: Record<string, string> = {};
   const cli = async (line: string, { node = n1, at = ".", code = 0, answer = "" } = {}) => {
@@ -115,7 +115,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     const locked = Promise.withResolvers<void>();
     homes.publish = (...args) => locked.promise.then(() => publish(...args));
     const moving = cli("checkout blog third");
-    await until("root has asked", async () => (await new PlaceStore(n1.dataDir).list()).length);
+    await until("root has asked", async () => (await new CoverStore(n1.dataDir).list()).length);
     {
       const lock = await n1.running.placement.locks.take("app/blog", "a restore").finally(locked.resolve);
       assert(lock.kind === "granted");

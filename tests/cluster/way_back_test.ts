@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { OpenShell, shell } from "../../runtime/places/testing.ts";
+import { OpenShell, shell } from "../../runtime/covers/testing.ts";
 import { startMountingNodes } from "./habits/mounting_nodes.ts";
 import { write } from "./habits/site.ts";
 import { untilRecordsAgree } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
-import { PlaceStore } from "../../runtime/places/place_store.ts";
+import { CoverStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
-import { releasePlaces } from "../../agent/storage/places/whole_node.ts";
+import { releaseCovers } from "../../agent/storage/covers/whole_node.ts";
 
 Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
@@ -77,7 +77,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     assert.match(await cli("apps hidden"), /is unavailable/);
     assert.match(await cli("up --yes", 1), /no longer leads to its live files/);
     // The lock keeps the agent from covering it again.
-    const store = new PlaceStore(dataDir);
+    const store = new CoverStore(dataDir);
     using _lock = await store.lock(store.idOf(cwd));
     await shell('umount "$1"; umount "$1"', cwd);
     assert.match(await cli("up --yes", 1), /Cannot read the covered folder/);
@@ -89,7 +89,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     const { cli, cwd, sh } = hidden;
     await until("it is covered again", async () => await sh("cat data/rows") === "old");
     assert.match(await cli(`volume remove ${cwd}`, 1), /it is the covered folder .*delete its files there/);
-    await Array.fromAsync(releasePlaces(dataDir));
+    await Array.fromAsync(releaseCovers(dataDir));
     await until(
       "it has no home",
       async () => /hypercore checkout/.test(await cli(`volume remove ${cwd}`, 1)),

@@ -6,7 +6,7 @@ cd "$root"
 paths=(
   runtime/files/
   runtime/mirror/
-  runtime/places/
+  runtime/covers/
   runtime/volumes/
   agent/network/entry/
   agent/storage/backups/

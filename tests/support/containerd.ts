@@ -187,7 +187,7 @@ export async function sweepContainerd(
   await removeWithMounts(options.dir);
 }
 
-/** Removes a directory with the mounts in it, and with the immutable folders that lie below folders in place. */
+/** Removes a directory with the mounts in it, and with the immutable folders that lie below covered folders. */
 export async function removeWithMounts(dir: string): Promise<void> {
   await unmountBelow(dir);
   await Deno.remove(dir, { recursive: true }).catch(async () => {

@@ -11,7 +11,7 @@ import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts"
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
 import { SETTING_PREFIX } from "../settings/setting_records.ts";
-import { awayFromHome } from "../../spec/home_paths.ts";
+import { awayFromHome } from "../../spec/home/home_paths.ts";
 
 const APP = "app/";
 const ROLLOUT = "app-rollout/";

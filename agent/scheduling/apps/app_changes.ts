@@ -31,7 +31,7 @@ import { type Address, applicationId, type Uniqueness } from "../placement/uniqu
 import { isAdmin, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { withHome } from "../../spec/project_home.ts";
+import { withHome } from "../../spec/home/project_home.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";

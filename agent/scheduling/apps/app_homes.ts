@@ -23,7 +23,7 @@ export interface AppHomesOptions {
   isCutOff?(path: string, home: Home): boolean;
 }
 
-/** Tells users where the files of folders in place are. The applications need not exist. */
+/** Tells users where the files of covered folders are. The applications need not exist. */
 export class AppHomes {
   readonly #options: AppHomesOptions;
 
@@ -31,7 +31,7 @@ export class AppHomes {
     this.#options = options;
   }
 
-  /** Returns undefined for an application without folders in place. */
+  /** Returns undefined for an application without covered folders. */
   of(application: string): AppHome | undefined {
     const { volumeRecords } = this.#options;
     const home = volumeRecords.homes.of(application);
@@ -45,7 +45,7 @@ export class AppHomes {
     return folders.length === 0 ? undefined : create(AppHomeSchema, { node, nodeId, isLost, folders });
   }
 
-  /** Returns the folders that the other applications have in place. */
+  /** Returns the folders that the other applications have covered. */
   sharedWith(application: string): SharedFolder[] {
     const { store, volumeRecords: { homes } } = this.#options;
     const binds = store.releases(application).flatMap(({ service }) =>

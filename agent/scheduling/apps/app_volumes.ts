@@ -104,7 +104,7 @@ export class AppVolumes {
 
   #otherUser(application: string, volume: string): string | undefined {
     const { store, view, volumeRecords } = this.#options;
-    if (volumeRecords.homes.ofVolumes([volume])) return "it is in place for other applications";
+    if (volumeRecords.homes.ofVolumes([volume])) return "other applications can mount it";
     const owner = store.owner({ kind: "volume", value: volume }, applicationId(application));
     if (owner !== undefined) return `${applicationId(owner.name)} uses it`;
     const user = view.withVolume(volume)?.workload;

@@ -85,7 +85,7 @@ export class LeftVolumes {
     if (to !== nodeId) await recordSync.catchUpAll(to);
   }
 
-  /** Reports whether a path is in a folder that is in place on the node of this name. */
+  /** Reports whether a path is in a folder that is covered on the node of this name. */
   isInPlace(path: string, node: string): boolean {
     return this.options.volumeRecords.homes.all().some((home) =>
       !home.isLost && home.node === node && home.folders.some((each) => isWithin(path, each.path))

@@ -183,7 +183,7 @@ export function openApps(options: AppsOptions): Apps {
     core,
     volumeRecords,
     isCutOff: (path, home) =>
-      home.nodeId === nodeId && options.volumes.copies.places?.isCutOff(path) === true,
+      home.nodeId === nodeId && options.volumes.copies.covers?.isCutOff(path) === true,
   });
   const appsView = new LiveAppsView({
     nodeId,

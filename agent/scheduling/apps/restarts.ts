@@ -2,7 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { setsLockKey } from "../moves/set_moves.ts";
 import { type Locks, patiently } from "../../cluster/state/locks.ts";
-import { preferredHome } from "../../spec/home_paths.ts";
+import { preferredHome } from "../../spec/home/home_paths.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";

@@ -99,7 +99,7 @@ export class Failback implements AsyncDisposable {
     for (const [key, { move }] of this.#returns) if (!keys.has(key) && !move) this.#returns.delete(key);
   }
 
-  /** Returns the groups with folders in place. Volumes that no service has any more stay in their last group, as the next `up` needs. */
+  /** Returns the groups with covered folders. Volumes that no service has any more stay in their last group, as the next `up` needs. */
   #groupsOf(home: Home, registers: readonly Register[]): HomeGroup[] {
     const groups: HomeGroup[] = [];
     const names = registers.map(({ name }) => name);

@@ -5,7 +5,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasData, isPortable } from "../../spec/folders.ts";
-import { preferredHome } from "../../spec/home_paths.ts";
+import { preferredHome } from "../../spec/home/home_paths.ts";
 import { DAY_MS } from "./core/failback.ts";
 import type { FailbackOptions } from "./failback.ts";
 import { changeOf, type HomeServiceOptions } from "./home_service.ts";

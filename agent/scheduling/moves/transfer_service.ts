@@ -85,8 +85,8 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "the volumes that move with it have changed");
       }
-      // From then on, the hold keeps the folders in place from being covered.
-      using _sealed = await volumes.copies.places?.sealPlain(names);
+      // From then on, the hold keeps the volumes from being mounted at their paths.
+      using _sealed = await volumes.copies.covers?.sealPlain(names);
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },
     renew({ id, generation, leaseMs }, context) {

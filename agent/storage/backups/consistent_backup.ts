@@ -137,7 +137,7 @@ class Capture {
     stack.defer(() => this.#snapshots?.[Symbol.asyncDispose]());
     const onDrafted = () => this.#barrier().then(() => this.#prepareSnapshots());
     const isUsed = (await this.#usersOf([...images, ...folders])).size > 0 ||
-      (await this.#foldersInPlace()).length > 0;
+      (await this.#coveredFolders()).length > 0;
     const written = new Map<string, string>();
     if (isAlone && !isUsed && images.length === 0) {
       await this.#agreeOnTime();
@@ -209,10 +209,10 @@ class Capture {
     return counts;
   }
 
-  /** Notes what changes during `read`. No pause stops the programs of the machine that write to a folder in place. */
+  /** Notes what changes during `read`. No pause stops the programs of the machine that write to a covered folder. */
   async #watching(read: () => Promise<unknown>): Promise<void> {
     using stack = new DisposableStack();
-    const watched = (await this.#foldersInPlace()).map(({ volume, dir }) => ({
+    const watched = (await this.#coveredFolders()).map(({ volume, dir }) => ({
       volume,
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
@@ -225,9 +225,9 @@ class Capture {
     })).then((names) => names.flat()).finally(() => held.dispose());
   }
 
-  async #foldersInPlace(): Promise<VolumeSource[]> {
+  async #coveredFolders(): Promise<VolumeSource[]> {
     const paths = await Promise.all(
-      this.#folders.map(({ volume }) => this.#options.volumes.copies.places?.pathsOf(volume)),
+      this.#folders.map(({ volume }) => this.#options.volumes.copies.covers?.pathsOf(volume)),
     );
     return this.#folders.filter((_, at) => paths[at]?.length);
   }

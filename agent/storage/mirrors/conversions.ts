@@ -145,7 +145,7 @@ export class Conversions {
         // Without a majority, the workloads could not start again.
         await mount.change(amend(primary, {}));
       }
-      using _sealed = await directories.places?.seal([name]);
+      using _sealed = await directories.covers?.seal([name]);
       await pause(async () => {
         await this.#fillImage(copy.finish);
         await this.#remount(async () => {
@@ -204,7 +204,7 @@ export class Conversions {
         await guarded(copy.prepare, pass);
         await mount.change(amend(primary, {}));
       }
-      using _sealed = await this.#context.directories.places?.seal([mount.name]);
+      using _sealed = await this.#context.directories.covers?.seal([mount.name]);
       await pause(async () => {
         await guarded(copy.finish, pass);
         pass.signal.throwIfAborted();

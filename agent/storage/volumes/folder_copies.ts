@@ -5,7 +5,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
 import type { Progress } from "../../../runtime/lib/progress.ts";
-import { noteMoment } from "../../../runtime/places/late_edits.ts";
+import { noteMoment } from "../../../runtime/covers/late_edits.ts";
 import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";

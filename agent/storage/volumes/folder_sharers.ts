@@ -4,7 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
-import { needsPlace, placeMounts } from "../../../runtime/volumes/mount_table.ts";
+import { mountedCovers, needsCover } from "../../../runtime/volumes/mount_table.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { HomeRecords } from "./home_records.ts";
@@ -20,13 +20,13 @@ export interface FolderSharersOptions {
 }
 
 /**
- * Interrupts the workloads that mount a path at, in or around a folder in place when its files leave or are replaced, because a
+ * Interrupts the workloads that mount a path at, in or around a covered folder when its files leave or are replaced, because a
  * container keeps the mounts with which it has started. They start again once the path has the live files.
  */
 export class FolderSharers implements Disposable {
   readonly #options: FolderSharersOptions;
   readonly #polling: Disposable;
-  /** What each folder in place has last shown, by its path: the identity of a directory, or {@linkcode AWAY}. */
+  /** What each covered folder has last shown, by its path: the identity of a directory, or {@linkcode AWAY}. */
   #shown = new Map<string, string>();
   readonly #interruptions = new Map<Workload, Promise<void>>();
 
@@ -71,7 +71,7 @@ export class FolderSharers implements Disposable {
   async #interruptIfIn({ id, spec }: Workload, paths: readonly string[]): Promise<void> {
     const { manager, log } = this.#options;
     const sources = await realPaths(boundPaths(spec.mounts));
-    const path = paths.find((path) => sources.some((source) => needsPlace(source, { path })));
+    const path = paths.find((path) => sources.some((source) => needsCover(source, { path })));
     if (path === undefined) return;
     const reason = `the files at ${path} have moved`;
     const graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
@@ -93,7 +93,7 @@ export function boundPaths(mounts: readonly ContainerMount[]): string[] {
 /** Mount ids are reused at once, but a directory keeps its numbers to itself while a container has it mounted. */
 function shownNow(): Map<string, string> {
   return new Map(
-    placeMounts().map(({ path }) => {
+    mountedCovers().map(({ path }) => {
       try {
         const { dev, ino } = Deno.statSync(path);
         return [path, `${dev}:${ino}`];

@@ -14,7 +14,7 @@ const PREFIX = "home/";
 /** The record `moved-away/VOLUME` names the home from which an operator has moved that volume. */
 const MOVED_PREFIX = "moved-away/";
 
-/** A node on which root has put folders of an application in place. */
+/** A node on which root has covered folders of an application. */
 export interface Home extends HomeRecord {
   application: string;
   nodeId: string;
@@ -44,7 +44,7 @@ export class HomeRecords {
     this.#options = options;
   }
 
-  /** Returns the home of an application, also a lost one; undefined if it has no folder in place. */
+  /** Returns the home of an application, also a lost one; undefined if it has no covered folder. */
   of(application: string): Home | undefined {
     const [best] = this.#ranked(`${application}@`);
     return best?.folders.length > 0 ? best : undefined;
@@ -66,14 +66,14 @@ export class HomeRecords {
     );
   }
 
-  /** Returns the member on which a folder of one of these volumes is in place; undefined if there is none. */
+  /** Returns the member on which a folder of one of these volumes is covered; undefined if there is none. */
   ofVolumes(names: readonly string[]): Home | undefined {
     return this.all().find((home) =>
       !home.isLost && home.folders.some(({ volume }) => names.includes(volume))
     );
   }
 
-  /** Like {@linkcode ofVolumes}, also for the volumes that move together with one that is in place. */
+  /** Like {@linkcode ofVolumes}, also for the volumes that move together with one that is covered. */
   groupWith(names: readonly string[]): { home: Home; group: HomeGroup } | undefined {
     return this.all().filter(({ isLost }) => !isLost).flatMap((home) =>
       home.groups.map((group) => ({ home, group }))
@@ -88,7 +88,7 @@ export class HomeRecords {
     );
   }
 
-  /** Publishes the folders that are in place on this node. Writes only if something has changed. */
+  /** Publishes the folders that are covered on this node. Writes only if something has changed. */
   publish(application: string, claim: HomeClaim): Promise<void> {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
@@ -102,7 +102,7 @@ export class HomeRecords {
     });
   }
 
-  /** Publishes that this node has no folder of an application in place. Can be repeated. */
+  /** Publishes that this node has no covered folder of an application. Can be repeated. */
   withdraw(application: string): Promise<void> {
     return this.#change(application, (own, others) => {
       if (own === undefined || !others.some(({ rank, folders }) => rank < own.rank && folders.length > 0)) {

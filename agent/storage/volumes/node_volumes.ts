@@ -32,7 +32,7 @@ import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { VolumeContent } from "./volume_content.ts";
-import { PLACE_PREFIX } from "../../../runtime/places/place_store.ts";
+import { COVER_PREFIX } from "../../../runtime/covers/cover_store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
 
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
@@ -74,9 +74,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       store,
       fence,
       leaseMs,
-      users: () => [...users(), ...copies.places?.users() ?? []],
-      // A folder in place needs no time to stop, and is left to the fence.
-      interrupt: (id, how) => id.startsWith(PLACE_PREFIX) ? Promise.resolve() : interrupt(id, how),
+      users: () => [...users(), ...copies.covers?.users() ?? []],
+      // A covered folder needs no time to stop, and is left to the fence.
+      interrupt: (id, how) => id.startsWith(COVER_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,
     }, copies);
     this.store = store;
@@ -125,7 +125,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }
   }
 
-  /** Like {@linkcode requireCurrent} for a folder in place, but it cancels no move, and mounts nothing. */
+  /** Like {@linkcode requireCurrent} for a covered folder, but it cancels no move, and mounts nothing. */
   async requireLease(name: string, signal: AbortSignal): Promise<void> {
     await this.#leases.require((await this.copies.require(name, { signal })).volume);
   }
@@ -377,16 +377,16 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */
   async releaseEmpty({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
-    const { places, cluster: { registers } } = this.copies;
-    if (places === undefined || (await places.pathsOf(name)).length === 0) return;
+    const { covers, cluster: { registers } } = this.copies;
+    if (covers === undefined || (await covers.pathsOf(name)).length === 0) return;
     const { value, isCurrent } = await registers.read(registers.records.get(id)!);
     if (!isCurrent) throw noMajority(value);
-    await places.releaseEmpty(name);
+    await covers.releaseEmpty(name);
   }
 
   /** Throws `precondition` if a volume is a covered folder of any node, even of a lost one. Only the user's `rm` deletes those files. */
   async #requireUncovered(name: string): Promise<void> {
-    const { places, cluster: { registers } } = this.copies;
+    const { covers, cluster: { registers } } = this.copies;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
     for (const { application, node, folders, isLost } of registers.records.homes.all()) {
@@ -397,7 +397,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
       throw refuse(`it is the covered folder ${folder.path} on ${node}; ${wayOut}`);
     }
-    const [path] = await places?.pathsOf(name) ?? [];
+    const [path] = await covers?.pathsOf(name) ?? [];
     if (path === undefined) return;
     throw refuse(
       `its node still covers ${path} with it; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
@@ -540,7 +540,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
     await this.#leases.require(volume);
     if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
-    this.copies.places?.wake(name);
+    this.copies.covers?.wake(name);
   }
 
   /** Throws `precondition` if a member has, or may have, a volume with this name. */

@@ -20,7 +20,7 @@ import { isMirrored } from "./core/mirroring.ts";
 import { compareValues, majorityOf, type Register, type Voter } from "./core/register.ts";
 import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.ts";
 import type { MirroredVolumes } from "./mirrored_volumes.ts";
-import type { PlacedVolumes } from "./placed_volumes.ts";
+import type { CoveringVolumes } from "./covering_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 import { withImage } from "./core/restore_steps.ts";
@@ -87,7 +87,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** Set by agent/storage/mirrors before this node joins. */
   mirrors: MirroredVolumes | undefined;
   /** Set by agent/storage/mod.ts before this node joins. */
-  places: PlacedVolumes | undefined;
+  covers: CoveringVolumes | undefined;
   readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
@@ -272,7 +272,7 @@ export class VolumeCopies implements AsyncDisposable {
     const options = { signal: this.#closing.signal };
     const outdated = await this.lock.run(name, () => this.#checkOutdated(name), options);
     if (outdated === undefined) return;
-    this.places?.uncover(name);
+    this.covers?.uncover(name);
     // First, because a process that waits for a write cannot end.
     if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
     // Without the lock, because the stop of a workload that has moved deletes its volumes.
@@ -294,9 +294,9 @@ export class VolumeCopies implements AsyncDisposable {
     while (await store.get(nameWithTime(name, atMs)) !== undefined) atMs += 1_000;
     const newName = nameWithTime(name, atMs);
     await this.lock.run(newName, async () => {
-      this.places?.uncover(name);
+      this.covers?.uncover(name);
       await store.rename(name, newName);
-      await this.places?.shutOutShells(volume, newName);
+      await this.covers?.shutOutShells(volume, newName);
       log.warn("an outdated copy of a volume is kept under another name", { name, newName });
       this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
       await this.#registerExisting({ ...volume, name: newName }).catch((error) => {
@@ -310,7 +310,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** Deletes a copy. Its data is deleted in the background. The caller holds the lock of the name. */
   async discard(name: string): Promise<void> {
     const { store, log } = this.#options;
-    this.places?.uncover(name);
+    this.covers?.uncover(name);
     const deleteData = await store.hide(name);
     deleteData().catch((error) =>
       log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })

@@ -6,13 +6,13 @@ import { MAX_POLICY_DEPTH, type Problem } from "./policy.ts";
 export interface SourceText {
   value: unknown;
   /** Returns the position of the value at a JSON pointer, or of its closest ancestor. */
-  placeOf(pointer: string): Place;
+  placeOf(pointer: string): TextPosition;
   /** Returns the position of the key at a JSON pointer. */
-  placeOfKey(pointer: string): Place;
+  placeOfKey(pointer: string): TextPosition;
 }
 
 /** A position in a text. Line and column start at 1. */
-export interface Place {
+export interface TextPosition {
   line: number;
   column: number;
 }
@@ -32,14 +32,14 @@ export function readSource(text: string): SourceText | Problem[] {
     // `JSON.parse` also rejects invalid strings that the other parser accepts.
     JSON.parse(text);
   } catch (error) {
-    return [syntaxProblem(error as Error & Partial<Place>)];
+    return [syntaxProblem(error as Error & Partial<TextPosition>)];
   }
   const reader = new SourceReader();
   const value = reader.read(root, "");
   return reader.problems.length > 0 ? reader.problems : { value, ...reader.lookup() };
 }
 
-function syntaxProblem({ message, line, column }: Error & Partial<Place>): Problem {
+function syntaxProblem({ message, line, column }: Error & Partial<TextPosition>): Problem {
   const reason = message.replace(/ found\. \(.*\)$/, "").replace(/^Unexpected/, "unexpected");
   return {
     ...(line !== undefined && { line, column }),
@@ -51,8 +51,8 @@ function syntaxProblem({ message, line, column }: Error & Partial<Place>): Probl
 /** Converts a syntax tree to a value, and records positions and problems. */
 class SourceReader {
   readonly problems: Problem[] = [];
-  readonly #places = new Map<string, Place>();
-  readonly #keyPlaces = new Map<string, Place>();
+  readonly #places = new Map<string, TextPosition>();
+  readonly #keyPlaces = new Map<string, TextPosition>();
 
   lookup(): Pick<SourceText, "placeOf" | "placeOfKey"> {
     const places = this.#places;
@@ -105,12 +105,12 @@ class SourceReader {
     return object;
   }
 
-  #report(place: Place, pointer: string, message: string): void {
+  #report(place: TextPosition, pointer: string, message: string): void {
     this.problems.push({ ...place, path: pathText(pointer), message });
   }
 }
 
-function placeAt({ line, column }: Place): Place {
+function placeAt({ line, column }: TextPosition): TextPosition {
   return { line, column };
 }
 

@@ -121,7 +121,7 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
 
 /** Runs `hypercore agent --guard-folders`, which systemd does at a boot and at a shutdown. */
 export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
-  const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/places/whole_node.ts");
+  const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/covers/whole_node.ts");
   if (await isSystemStopping()) {
     await endLeftJobs(dataDir);
     return exitCode.ok;
@@ -134,10 +134,10 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
 
 /** Runs `hypercore agent --release-folders`. Throws {@linkcode CommandError}. */
 export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
-  const { releasePlaces } = await import("../../../agent/storage/places/whole_node.ts");
+  const { releaseCovers } = await import("../../../agent/storage/covers/whole_node.ts");
   try {
     await checkDataFormat(dataDir);
-    for await (const line of releasePlaces(dataDir)) await io.out(`${line}\n`);
+    for await (const line of releaseCovers(dataDir)) await io.out(`${line}\n`);
   } catch (cause) {
     throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
   }

@@ -4,7 +4,7 @@ import {
   type RevisionState,
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { homeFolderText } from "../../../agent/spec/home_text.ts";
+import { homeFolderText } from "../../../agent/spec/home/home_text.ts";
 import { likeGroups, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";

@@ -51,7 +51,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
-import { placesObstacle } from "../../../agent/storage/places/whole_node.ts";
+import { coversObstacle } from "../../../agent/storage/covers/whole_node.ts";
 import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";
@@ -159,7 +159,7 @@ export async function uninstall(
     );
   }
   const mayRead = machine.root !== "" || Deno.uid() === 0;
-  const obstacle = mayRead ? await placesObstacle(await dataDirOf(machine)) : undefined;
+  const obstacle = mayRead ? await coversObstacle(await dataDirOf(machine)) : undefined;
   if (obstacle !== undefined) throw new CommandError(`Cannot uninstall: ${obstacle}`);
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {

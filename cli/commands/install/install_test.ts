@@ -201,19 +201,19 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
   assert.match(await machine.run(uninstall, {}), /^nothing to change\n/);
 });
 
-Deno.test("uninstall refuses while a folder is in place, also with --force", async () => {
+Deno.test("uninstall refuses while a folder is covered, also with --force", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
-  const places = `${machine.root}/var/lib/hypercore/places`,
+  const covers = `${machine.root}/var/lib/hypercore/covers`,
     place = { application: "blog", path: "/srv/uploads" };
-  Deno.mkdirSync(places);
-  Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify({ ...place, isPlaced: true }));
+  Deno.mkdirSync(covers);
+  Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify({ ...place, isTaken: true }));
   await assert.rejects(
     machine.run(uninstall, { force: true as const }),
     /covered folders: \/srv\/uploads \(blog\); .*--to-docker.*--release-folders/,
   );
   assert.deepEqual([machine.out, machine.isActive], [[], true]);
-  Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify(place));
+  Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify(place));
   await machine.run(uninstall, { force: true as const });
 });
 

@@ -9,7 +9,7 @@ export const SERVICE = "hypercore.service";
 /** Name of the systemd service that stops the workloads at a shutdown if the agent has not done so. */
 export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
 
-/** Name of the systemd service that keeps jobs from seeing an empty folder in place. */
+/** Name of the systemd service that keeps jobs from seeing an empty covered folder. */
 export const FOLDERS_SERVICE = "hypercore-folders.service";
 
 /** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
@@ -169,10 +169,10 @@ WantedBy=multi-user.target
 
 function foldersUnit(executable: string): string {
   const hasNone = `[ -z "$$HYPERCORE_CONFIG" ] && cd "$\${HYPERCORE_DATA_DIR:-${DEFAULT_DATA_DIR}}" && ` +
-    `[ -e ${FORMAT_FILE} ] && set -- places/*.json && [ ! -e "$$1" ]`;
+    `[ -e ${FORMAT_FILE} ] && set -- covers/*.json && [ ! -e "$$1" ]`;
   const guard = `/bin/sh -c '${hasNone} || exec ${executable} agent --guard-folders'`;
   return `[Unit]
-Description=Hypercore folders in place
+Description=Hypercore covered folders
 # Starts before all ordinary services, such as cron, those of timers, Docker and ssh. Stops after them, and before the unmounting.
 DefaultDependencies=no
 After=local-fs.target sysinit.target
@@ -183,7 +183,7 @@ Conflicts=shutdown.target
 Type=oneshot
 RemainAfterExit=yes
 EnvironmentFile=-${SETTINGS_PATH}
-# The shell suffices to see that no folder is in place. A failed start would prevent the stop.
+# The shell suffices to see that no folder is covered. A failed start would prevent the stop.
 ExecStart=-${guard}
 ExecStop=${guard}
 TimeoutSec=300

@@ -17,7 +17,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
-import { parsePlace, type Place } from "../../parse/place.ts";
+import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
 import {
   type Copy,
@@ -42,7 +42,7 @@ export interface BackupChoice {
 
 /** Runs `hypercore backups SOURCE:/PATH`. Prints the entries of a folder as they arrive, or one file. */
 export async function listBackupFiles(
-  from: Place,
+  from: CopyEndpoint,
   options: ClientOptions & BackupChoice & { json?: true },
   io: Io,
 ): Promise<number> {
@@ -156,7 +156,7 @@ async function onThisMachine(
 
 /** Returns a destination in a running workload, where files keep their owners. `name` is that of the source. */
 async function inWorkload(
-  { id, path: target }: Place,
+  { id, path: target }: CopyEndpoint,
   { name, copy: { api, signal } }: { name: string; copy: Copy },
 ): Promise<Destination> {
   const files = api.client(FileService);
@@ -195,7 +195,7 @@ function taken(path: string): LocalError {
   );
 }
 
-async function requestFor({ id, path }: Place, options: ClientOptions & BackupChoice, io: Io) {
+async function requestFor({ id, path }: CopyEndpoint, options: ClientOptions & BackupChoice, io: Io) {
   const [source] = await resolveNames([id], { options, io, isReadOnly: true });
   return { source, path, atMs: BigInt(options.at ?? 0), offsite: options.offsite };
 }

@@ -10,7 +10,7 @@ import { extract, type ExtractOptions, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { printable } from "../../output/mod.ts";
-import { parsePlace, type Place } from "../../parse/place.ts";
+import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
@@ -73,7 +73,7 @@ async function receiversOf(name: string, { api, signal }: Copy): Promise<string[
 export class LocalError extends Error {}
 
 async function download(
-  { id, path }: Place,
+  { id, path }: CopyEndpoint,
   target: string,
   { api, io, keepsOwners, signal }: Copy,
 ): Promise<void> {
@@ -112,7 +112,7 @@ export async function withExtracted(
 
 async function upload(
   source: string,
-  { id, path }: Place,
+  { id, path }: CopyEndpoint,
   { api, io, keepsOwners, signal }: Copy,
 ): Promise<void> {
   const write = (directory: string, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) =>
@@ -134,7 +134,7 @@ async function upload(
 }
 
 /** Yields the request messages of an upload: first the target, then the archive in chunks. */
-export async function* messages(start: Place, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
+export async function* messages(start: CopyEndpoint, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
   yield { request: { case: "start" as const, value: start } };
   for await (const data of archive) {
     for (let at = 0; at < data.length; at += MESSAGE_BYTES) {

@@ -3,7 +3,7 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
-import { foldersInPlace } from "../in_place.ts";
+import { coveredFolders } from "../covered_folders.ts";
 import { statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
@@ -43,7 +43,7 @@ export function findProjectFiles(
   const chosen = listedByUser ?? found;
   const reaches = new Reaches(folderOf(chosen), {
     home: environment.HOME || undefined,
-    inPlace: foldersInPlace(),
+    covered: coveredFolders(),
   });
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
@@ -114,7 +114,7 @@ export function parseApplicationName(text: string): string {
 
 /** Derives an application's name from the name of a folder; empty if no valid characters remain. A covered folder keeps its application at any path. */
 export function nameOfFolder(folder: string): string {
-  const covered = foldersInPlace().find(({ path }) => path === folder);
+  const covered = coveredFolders().find(({ path }) => path === folder);
   if (covered !== undefined) return covered.application;
   return normalizedName(normalizedName(basename(folder)).slice(0, MAX_NAME_LENGTH));
 }

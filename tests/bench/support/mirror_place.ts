@@ -19,7 +19,7 @@ const SCRIPT_TIMEOUT_MS = 600_000;
 const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
 
 /** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
-export class Place implements AsyncDisposable {
+export class MeasuredStorage implements AsyncDisposable {
   readonly #cluster: LiveCluster;
   #relay: DelayRelay | undefined;
   #id = "";
@@ -32,7 +32,7 @@ export class Place implements AsyncDisposable {
   static async start(
     kind: PlaceKind,
     { bundle, image }: { bundle: string; image: TestImage },
-  ): Promise<Place> {
+  ): Promise<MeasuredStorage> {
     await using undo = new AsyncDisposableStack();
     const qemuDir = await storageDaemonDir(kind.startsWith("one-trip") ? "one-trip" : "two-trip");
     const cluster = await LiveCluster.start(kind === "directory" ? 1 : kind === "standby" ? 2 : 3, {
@@ -40,7 +40,7 @@ export class Place implements AsyncDisposable {
       bundle,
       qemuDirOf: () => qemuDir,
     });
-    const place = undo.use(new Place(kind, cluster));
+    const place = undo.use(new MeasuredStorage(kind, cluster));
     for (const agent of cluster.agents.slice(0, 2)) await agent.load(image, IMAGE);
     await place.#startDatabase();
     if (kind === "standby") await place.#startStandby();

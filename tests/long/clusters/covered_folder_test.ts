@@ -5,7 +5,7 @@ import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
-import { FAILS, OpenShell } from "../../../runtime/places/testing.ts";
+import { FAILS, OpenShell } from "../../../runtime/covers/testing.ts";
 
 const COMPOSE = `
 services:
@@ -65,7 +65,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
 
   await step(t, "a refused question leaves plain folders", async () => {
     assert.match(await run(n1, "! hypercore up --copies 2"), /"rsync -x"/);
-    assert.equal(await run(n1, `find ${n1.dataDir} -path '*/places/*.json'`), "");
+    assert.equal(await run(n1, `find ${n1.dataDir} -path '*/covers/*.json'`), "");
   });
 
   await step(t, "a covered project looks as before, and a shell in it must enter it anew", async () => {

@@ -1,7 +1,7 @@
 /** What the programs of a machine see of a covered folder, whatever happens to its volume: a part of `make test-long NAME=mirrors`. */
 import assert from "node:assert/strict";
 import { RootAccess } from "../../../agent/node/root_access.ts";
-import { FAILS, OpenShell, shell } from "../../../runtime/places/testing.ts";
+import { FAILS, OpenShell, shell } from "../../../runtime/covers/testing.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
@@ -46,9 +46,9 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
     "root's consent shows the live files, whose setuid bits have no effect",
     async () => {
       await inside("echo 1 >notes; busybox chown 33:33 notes; busybox chmod u+s notes");
-      await new RootAccess(home.dataDir, "site").allowInPlace([{ path, volume: VOLUME }]);
-      const { text } = await home.call("hypercore.v1.PlaceService/Settle", { application: "site" });
-      assert.equal(JSON.parse(text).places[0].state, "live", text);
+      await new RootAccess(home.dataDir, "site").allowCovers([{ path, volume: VOLUME }]);
+      const { text } = await home.call("hypercore.v1.CoverService/Settle", { application: "site" });
+      assert.equal(JSON.parse(text).covers[0].state, "live", text);
       assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 4644");
       assert.match(await user.run(`findmnt -no OPTIONS ${path} | tail -n 1`), /nosuid,nodev/);
     },

@@ -16,7 +16,7 @@ const [MOVE_MS, FAILOVER_MS] = [10_000, 25_000];
 // These machines have no mounts, so a story publishes the home. No agent may withdraw it for lack of root's consent.
 HomeRecords.prototype.published = () => [];
 
-/** Faults of the machine on which the database's folder is in place. */
+/** Faults of the machine on which the database's folder is covered. */
 export const OF_HOMES = {
   "the home fails, and gets the database back": {
     maxWaitMs: FAILOVER_MS,

@@ -409,7 +409,7 @@ function ownObstacle(
       return {
         reason: `the folder ${failover.folder} pins it to its node`,
         remedy: folderOwner !== undefined
-          ? `make it a service of ${folderOwner}, which has that folder in place`
+          ? `make it a service of ${folderOwner}, which has that covered folder`
           : pinnedHome(request) !== undefined
           ? `run "hypercore up --copies 2" as root in the project's folder`
           : "copy the folder to other nodes, and set pinned=false",

@@ -1,10 +1,10 @@
 import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
-import { homeFolderText } from "../../../spec/home_text.ts";
+import { homeFolderText } from "../../../spec/home/home_text.ts";
 import type { Home } from "../../../storage/volumes/home_records.ts";
 import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
-/** Returns a finding for each folder in place. Nobody reads those of a lost home, so they are no warning. */
+/** Returns a finding for each covered folder. Nobody reads those of a lost home, so they are no warning. */
 export function homeFindings(application: string, home: AppHome | undefined): Finding[] {
   return (home?.folders ?? []).map((state) => ({
     status: state.absence === "" || home!.isLost ? "ok" : "warning",

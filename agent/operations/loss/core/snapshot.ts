@@ -35,7 +35,7 @@ export interface Snapshot {
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
   suspended?: number;
-  /** The nodes on which applications have folders in place; none if absent. */
+  /** The nodes on which applications have covered folders; none if absent. */
   homes?: readonly { application: string; nodeId: string }[];
 }
 
@@ -98,7 +98,7 @@ export interface WorkloadInfo {
   volumes: readonly VolumeInfo[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;
-  /** The application that has all its pinned folders in place. */
+  /** The application that has covered all its pinned folders. */
   folderOwner?: string;
   /** Id of the unreachable node from which it has failed over; only until it has started. */
   formerNodeId?: string;

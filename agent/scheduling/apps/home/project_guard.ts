@@ -10,7 +10,12 @@ import { isWithin } from "../../../../runtime/volumes/names.ts";
 import { isRoot, type Principal } from "../../../rpc/principal.ts";
 import { namedNode } from "../../../spec/folders.ts";
 import { mountName } from "../../../spec/mount_sources.ts";
-import { homeProblem, type HomeRequest, isOfProject, projectMounts } from "../../../spec/project_home.ts";
+import {
+  homeProblem,
+  type HomeRequest,
+  isOfProject,
+  projectMounts,
+} from "../../../spec/home/project_home.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { checkMountRole, checkMounts, isOfNode } from "./token_mounts.ts";

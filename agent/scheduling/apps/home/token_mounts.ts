@@ -12,7 +12,7 @@ import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
 import { overlaps } from "../../../spec/folders.ts";
 import { mountName } from "../../../spec/mount_sources.ts";
-import { controlsProject, realPathOf } from "../../../spec/project_home.ts";
+import { controlsProject, realPathOf } from "../../../spec/home/project_home.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";

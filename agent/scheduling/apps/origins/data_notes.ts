@@ -9,7 +9,7 @@ export interface DataNotesOptions {
   /** Nodes on which the application has used pinned folders. */
   uses: readonly FolderUse[];
   isReachable: (nodeId: string) => boolean;
-  /** Reports whether a path of a node is in a folder in place, which has the same files on every home. */
+  /** Reports whether a path of a node is in a covered folder, which has the same files on every home. */
   isInPlace: (path: string, node: string) => boolean;
 }
 

@@ -15,8 +15,8 @@ import {
   flagsFor,
   guardFor,
   isFilledVolume,
+  type MountKey,
   mountName,
-  type MountPlace,
   mountsOf,
   pathBelow,
   type SourceChange,
@@ -24,7 +24,7 @@ import {
   withKeptSources,
 } from "../../../spec/mount_sources.ts";
 import { refusal } from "../check_application.ts";
-import { realPathOf } from "../../../spec/project_home.ts";
+import { realPathOf } from "../../../spec/home/project_home.ts";
 
 /** A deployment, rollback or job, with what the cluster knows of its application's data. */
 export interface Proposal {
@@ -39,14 +39,14 @@ export interface Proposal {
 }
 
 /** Returns the mounts of services, each with its service. */
-export function placedMounts(services: readonly Service[]): (MountPlace & { mount: Mount })[] {
+export function placedMounts(services: readonly Service[]): (MountKey & { mount: Mount })[] {
   return services.flatMap((each) =>
     mountsOf(each).map((mount) => ({ service: each.name, target: mount.target, mount }))
   );
 }
 
 /** Reports whether the user has chosen the given source for a mount. */
-export function isSwitched(place: MountPlace, { choices }: MountSources): boolean {
+export function isSwitched(place: MountKey, { choices }: MountSources): boolean {
   return entryFor(place, choices)?.keeps === false;
 }
 
@@ -156,7 +156,7 @@ export function requireInnerPaths(
 
 /** Throws `precondition` if a read-only path that had files would be sent without any, as from a clone of the project. */
 export function requireSentFiles({ services, sources, action }: Proposal, present: readonly Service[]): void {
-  const isEmptyIn = (all: readonly Service[], { service, target }: MountPlace) => {
+  const isEmptyIn = (all: readonly Service[], { service, target }: MountKey) => {
     const { mounts = [], files = [] } = all.find(({ name }) => name === service)?.template ?? {};
     if (mounts.some((each) => each.target === target && each.type === "image")) return false;
     return files.find((each) => each.target === target)?.isEmpty;

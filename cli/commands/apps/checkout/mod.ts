@@ -2,7 +2,7 @@
 
 import { resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
-import { isWrittenByServices } from "../../../../agent/spec/project_home.ts";
+import { isWrittenByServices } from "../../../../agent/spec/home/project_home.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";

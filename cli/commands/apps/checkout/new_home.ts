@@ -5,17 +5,17 @@ import { dirname, resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { adviseNodeLost } from "../../../../agent/spec/advice.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { withHome } from "../../../../agent/spec/project_home.ts";
+import { withHome } from "../../../../agent/spec/home/project_home.ts";
 import {
   type AppFolders,
   AppService,
   type GetFoldersResponse,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { MOVING, readOperations, showProgress } from "../../../client/operations.ts";
-import { enteredFolder } from "../../../compose/in_place.ts";
+import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import { rememberCheckout } from "../consent.ts";
@@ -61,7 +61,7 @@ export async function planNewHome(
   const refusal = (path: string, reason: string) =>
     new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
   const root = new RootAccess(options.dataDir, application);
-  const present = (await root.places()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
+  const present = (await root.covers()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
   // A path that fails cannot be resolved.
   const entered = enteredFolder(checkout.folder, present);
   if (entered?.rest) throw refusal(checkout.folder, `it lies in ${entered.path}; name a folder outside that`);
@@ -70,7 +70,7 @@ export async function planNewHome(
   const record = withHome(folders!, { node, nodeId, folder });
   const mounts = [...record.volumes.map(({ path, volume }) => ({ path, volume })), ...shared];
   for (const { path } of mounts.filter(({ path }) => !present.some((each) => each.path === path))) {
-    const obstacle = await root.placeObstacle(path);
+    const obstacle = await root.coverObstacle(path);
     if (obstacle !== undefined) throw refusal(path, obstacle);
     if (isOccupied(path)) throw refusal(path, "it has files, which the live ones would hide; rename it");
   }
@@ -103,10 +103,10 @@ export async function takeHome(
     // As in Docker, only root gets to the files of a volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
   }
-  await root.allowInPlace(mounts, { isAsked: true }).catch(fail);
+  await root.allowCovers(mounts, { isAsked: true }).catch(fail);
   await awaitFiles(checkout);
-  for (const path of formerPaths) await root.endPlace(path).catch(fail);
-  await api.client(PlaceService).settle({ application, awaitsInspection: true }, interrupt.callOptions).catch(
+  for (const path of formerPaths) await root.endCover(path).catch(fail);
+  await api.client(CoverService).settle({ application, awaitsInspection: true }, interrupt.callOptions).catch(
     fail,
   );
   return [
@@ -157,10 +157,10 @@ async function awaitFiles({ application, action, interrupt, api, io }: Checkout)
   await using _progress = showProgress(api, { io, application, kinds: MOVING });
   let idleMs = 0;
   for (let isFirst = true;; isFirst = false) {
-    const { places } = await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(
+    const { covers } = await api.client(CoverService).settle({ application }, interrupt.callOptions).catch(
       fail,
     );
-    const awaited = places.find(({ state }) => state !== "live");
+    const awaited = covers.find(({ state }) => state !== "live");
     if (awaited === undefined) return;
     if (isFirst) await io.err("waiting for the files to come to this node\n");
     idleMs = (await readOperations(api, { application })).length > 0 ? 0 : idleMs + POLL_MS;

@@ -119,7 +119,7 @@ export async function liftUnneededBarrier(
   const engine = DockerEngine.find(io);
   if (engine === undefined || !isRootOnNode({ options, io })) return;
   try {
-    if ((await new RootAccess(options.dataDir, application).places()).length > 0) return;
+    if ((await new RootAccess(options.dataDir, application).covers()).length > 0) return;
     if (await findApplication(api, application) === undefined) await liftBarrier(application, engine);
   } catch (error) {
     // Compose's error then advises "hypercore down", which tries again.

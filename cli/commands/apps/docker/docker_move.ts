@@ -32,10 +32,10 @@ export async function noteBarriers(all: readonly Moving[]): Promise<void> {
     const { move: { project, docker }, cover, journal } = each;
     const live = [
       ...each.project.application.services.flatMap(({ template }) => dataPaths(template!)),
-      ...each.project.inPlace.map(({ path }) => path),
+      ...each.project.covered.map(({ path }) => path),
       ...all.flatMap(({ cover }) => pathsOf(cover)),
     ];
-    await journal.add("places", {
+    await journal.add("covers", {
       ...await barrierOf(each, { live, project, docker }),
       paths: pathsOf(cover),
     });

@@ -6,7 +6,7 @@
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { AbortScope } from "../../../../runtime/lib/async.ts";
-import { enteredFolder } from "../../../compose/in_place.ts";
+import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { composeFlags } from "../../project.ts";
 import type { ProjectSource } from "../deployment.ts";
 import { type DockerContainer, DockerEngine } from "./engine.ts";

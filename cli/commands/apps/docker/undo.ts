@@ -2,7 +2,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { CommandError } from "../../../exit.ts";
@@ -32,10 +32,10 @@ export async function returnToDocker(
     await undoing.io.err(
       `warning: "${takeOver.application}" serves already and may have new data, so nothing returns to Docker\n`,
     );
-    await raiseBarriers(changes.places, undoing.io);
+    await raiseBarriers(changes.covers, undoing.io);
     return false;
   }
-  for (const { application, paths } of changes.places.filter(({ paths }) => paths.length > 0)) {
+  for (const { application, paths } of changes.covers.filter(({ paths }) => paths.length > 0)) {
     await new RootAccess(undoing.options.dataDir, application).putOriginalsBack(paths);
   }
   await startProjects(changes, undoing);
@@ -88,11 +88,11 @@ async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Pro
 }
 
 /** Prepares the next attempt, and reports what fails. The copies for an application that was never stored are incomplete, and the agent deletes those. */
-async function cleanUp({ places, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
+async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
   const { api, io } = undoing;
   const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
-  for (const { application } of places.filter(({ paths }) => paths.length > 0)) {
-    await api.client(PlaceService).settle({ application }).catch(
+  for (const { application } of covers.filter(({ paths }) => paths.length > 0)) {
+    await api.client(CoverService).settle({ application }).catch(
       api.failure(`Cannot release the folders of "${application}"`),
     ).catch(warn);
   }

@@ -15,8 +15,8 @@ export interface Changes {
   copies: JsonValue[];
   /** Names of the images that it has brought from Docker. */
   images: string[];
-  /** For each project of Docker, the folders that its move puts in place. */
-  places: (Barrier & { paths: string[] })[];
+  /** For each project of Docker, the folders that its move covers. */
+  covers: (Barrier & { paths: string[] })[];
   stoppedServices: { application: string; services: string[] }[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];
@@ -33,7 +33,7 @@ export interface BegunTakeOver {
   isDiscarded?: boolean;
 }
 
-/** What is blocked of a project in Docker: its containers that write to folders in place, and its networks by their names. */
+/** What is blocked of a project in Docker: its containers that write to covered folders, and its networks by their names. */
 export interface Barrier {
   application: string;
   writers: { id: string; name: string }[];

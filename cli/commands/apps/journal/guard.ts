@@ -78,7 +78,7 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
 }
 
 /** Reports whether the last rollout of a move is under way, and clients can reach it already. It is undone only if it fails. */
-async function mayComplete({ takeOvers, places }: Changes, api: Api): Promise<boolean> {
-  if (takeOvers.length < places.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
+async function mayComplete({ takeOvers, covers }: Changes, api: Api): Promise<boolean> {
+  if (takeOvers.length < covers.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
   return (await findApplication(api, takeOvers.at(-1)!.application))?.status === "rolling out";
 }

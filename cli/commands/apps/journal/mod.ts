@@ -20,7 +20,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
   readonly changes: Changes = {
     copies: [],
     images: [],
-    places: [],
+    covers: [],
     stoppedServices: [],
     stoppedProjects: [],
     takeOvers: [],

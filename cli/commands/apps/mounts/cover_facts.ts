@@ -100,7 +100,7 @@ async function machineObstacle(folder: string, deployment: Deployment): Promise<
   const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, folder));
   if (shared !== undefined) return `${shared.path} is a covered folder of ${shared.application}`;
   if (isCommon(folder, deployment)) return "it is a home directory or system folder";
-  return await rootAccess(deployment)!.placeObstacle(folder);
+  return await rootAccess(deployment)!.coverObstacle(folder);
 }
 
 function isCommon(folder: string, { project, io }: Deployment): boolean {

@@ -2,10 +2,10 @@
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { lateChangesText } from "../../../../agent/spec/home_text.ts";
+import { lateChangesText } from "../../../../agent/spec/home/home_text.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService, type CoverStatus } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
@@ -33,7 +33,7 @@ export async function consentToCover(covering: Covering): Promise<void> {
   // As in Docker, only root gets to the files of a volume, which may be private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
   const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume }));
-  await rootAccess(covering)!.allowInPlace(all).catch(api.failure(action));
+  await rootAccess(covering)!.allowCovers(all).catch(api.failure(action));
 }
 
 /** Stops the services that have the originals, for the last pass of the copy. Throws {@linkcode CommandError}. */
@@ -78,12 +78,12 @@ export async function awaitCovers(covering: Covering): Promise<void> {
 /** Withdraws the consents for volumes that no revision has got, also those of an interrupted command. */
 export async function withdrawUnusedConsents(deployment: Deployment): Promise<void> {
   const root = rootAccess(deployment);
-  const waiting = (await root?.places() ?? []).filter(({ isPlaced }) => !isPlaced);
+  const waiting = (await root?.covers() ?? []).filter(({ isTaken }) => !isTaken);
   if (waiting.length === 0) return;
   const { volumes = [], origins = [] } = (await knownFolders(deployment.project, deployment)).folders ?? {};
   const used = [...volumes, ...origins.filter(({ isIncomplete }) => !isIncomplete)];
   for (const { path, volume } of waiting) {
-    if (!used.some((each) => each.volume === volume)) await root!.endPlace(path);
+    if (!used.some((each) => each.volume === volume)) await root!.endCover(path);
   }
 }
 
@@ -91,7 +91,7 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
 export async function reportCovers(all: readonly Covering[]): Promise<void> {
   const [{ io }] = all;
   using interrupt = untilInterrupted(io);
-  const states: PlaceStatus[] = [];
+  const states: CoverStatus[] = [];
   for (const each of all) states.push(...await settle(each, { interrupt, awaitsInspection: true }));
   const taken = states.filter(({ state, problem }) => state !== "pending" && problem === "");
   const warnings = taken.flatMap((each) => [
@@ -119,13 +119,13 @@ export function pathsOf({ folders, sharedVolumes }: CoverPlan): string[] {
 async function settle(
   { cover, project: { application: { name: application } }, api }: Covering,
   { interrupt, awaitsInspection }: { interrupt: Interrupt; awaitsInspection?: boolean },
-): Promise<PlaceStatus[]> {
+): Promise<CoverStatus[]> {
   const paths = pathsOf(cover);
   if (paths.length === 0) return [];
-  const { places } = await api.client(PlaceService).settle(
+  const { covers } = await api.client(CoverService).settle(
     { application, awaitsInspection },
     interrupt.callOptions,
   )
     .catch(api.failure(`Cannot cover the folders of "${application}"`, interrupt));
-  return places.filter(({ path }) => paths.includes(path));
+  return covers.filter(({ path }) => paths.includes(path));
 }

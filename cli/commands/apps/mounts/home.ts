@@ -1,10 +1,10 @@
-/** The client's part of the rule that the Compose file at home is the truth. The agent enforces it; see agent/spec/project_home.ts. */
+/** The client's part of the rule that the Compose file at home is the truth. The agent enforces it; see agent/spec/home/project_home.ts. */
 
 import { existsSync } from "node:fs";
 import { relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
-import { controlsProject, homeProblem, realPathOf } from "../../../../agent/spec/project_home.ts";
+import { controlsProject, homeProblem, realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";

@@ -1,7 +1,7 @@
 /** The questions at a project's home that `--yes` does not answer. See docs/trust.md. */
 
 import { mountName } from "../../../../agent/spec/mount_sources.ts";
-import { controlsProject, realPathOf } from "../../../../agent/spec/project_home.ts";
+import { controlsProject, realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError, UsageError } from "../../../exit.ts";

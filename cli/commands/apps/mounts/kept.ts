@@ -13,7 +13,7 @@ import {
   sourceKey,
   withKeptSources,
 } from "../../../../agent/spec/mount_sources.ts";
-import { realPathOf } from "../../../../agent/spec/project_home.ts";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { AppFoldersSchema, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type MountSources, MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { UsageError } from "../../../exit.ts";

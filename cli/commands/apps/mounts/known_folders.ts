@@ -1,7 +1,7 @@
 /** What the cluster and this node remember of a project's folders. */
 
 import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
@@ -24,10 +24,10 @@ export async function readSettled(
 ): Promise<ComposeApplication> {
   const project = await read();
   const application = project.application.name;
-  const places = await rootAccess({ project, options, io })?.places() ?? [];
-  if (places.every(({ isPlaced }) => isPlaced)) return project;
+  const covers = await rootAccess({ project, options, io })?.covers() ?? [];
+  if (covers.every(({ isTaken }) => isTaken)) return project;
   const api = connectApi(options, io);
-  await api.client(PlaceService).settle({ application, awaitsInspection: true }, { timeoutMs: 0 })
+  await api.client(CoverService).settle({ application, awaitsInspection: true }, { timeoutMs: 0 })
     .catch(api.failure(`Cannot deploy "${application}"`));
   return await read();
 }
@@ -54,7 +54,7 @@ export async function requireLivePaths(
       : `they were renamed to ${mountPath}; undo that renaming`;
     throw refuse(`${path} no longer leads to its live files, because ${reason}, and try again`);
   }
-  const mounted = (await root.places()).filter(({ isPlaced }) => isPlaced).map(({ volume }) => volume);
+  const mounted = (await root.covers()).filter(({ isTaken }) => isTaken).map(({ volume }) => volume);
   const bare = covered.find(({ volume }) => !mounted.includes(volume));
   // Folders outside the project may be covered on another node.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;

@@ -2,7 +2,7 @@
 
 import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { realPathOf } from "../../../../agent/spec/project_home.ts";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import type { Reach } from "../../../compose/types.ts";
 import type { PathRow } from "./decide.ts";
 import type { Mounting } from "../deployment.ts";
@@ -56,10 +56,10 @@ function reachOf(
 
 /** Returns the paths of this node in which a workload may have made a link. */
 function writtenSoFar(mounting: Mounting): string[] {
-  const { project: { application, inPlace }, known: { folders } } = mounting;
+  const { project: { application, covered }, known: { folders } } = mounting;
   return [
     ...rootAccess(mounting)!.writablePaths().map(({ path }) => path),
-    ...inPlace.filter((each) => each.application !== application.name).map(({ path }) => path),
+    ...covered.filter((each) => each.application !== application.name).map(({ path }) => path),
     ...folders?.rootMounts.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, folders) ?? []) ??
       [],
   ];

@@ -16,7 +16,7 @@ import { rowsAtHome } from "./real_paths.ts";
  * forgotten `-p` would otherwise start a second database on its files.
  */
 export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
-  const { project: { application, inPlace }, known, api, action } = mounting;
+  const { project: { application, covered }, known, api, action } = mounting;
   const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) =>
     isReadOnly ? [] : facts!.realPath
   );
@@ -27,9 +27,9 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     for (const { sourceRequest } of workloads) {
       const name = sourceRequest?.replica?.application;
       if (name === undefined) continue;
-      const covered = inPlace.filter((each) => each.application === name).map(({ path }) => path);
+      const folders = covered.filter((each) => each.application === name).map(({ path }) => path);
       const path = commonFolder(written, [
-        ...covered,
+        ...folders,
         ...node?.id === known.nodeId ? writtenFolders(sourceRequest!) : [],
       ]);
       if (path !== undefined) writers.set(name, path);

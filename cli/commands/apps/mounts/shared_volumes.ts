@@ -6,14 +6,14 @@
 import { join } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
-import type { Place } from "../../../../agent/node/root_access.ts";
+import type { Cover } from "../../../../agent/node/root_access.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { rootAccess } from "./root.ts";
-import { needsPlace } from "../../../../runtime/volumes/mount_table.ts";
+import { needsCover } from "../../../../runtime/volumes/mount_table.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 
@@ -35,7 +35,7 @@ export async function planSharedVolumes(deployment: Deployment): Promise<{ path:
     volume,
   }));
   for (const { path, volume } of all) {
-    const obstacle = await rootAccess(deployment)!.placeObstacle(path);
+    const obstacle = await rootAccess(deployment)!.coverObstacle(path);
     if (obstacle === undefined) continue;
     throw new CommandError(printable(
       `${deployment.action}: other projects cannot share its volume ${volume} at ${path}: ${obstacle}; ` +
@@ -88,20 +88,20 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
   return `no node shows; first run "hypercore checkout ${application} FOLDER" as root on a node`;
 }
 
-/** Throws {@linkcode CommandError} if other applications run with a shared volume of these places, or can write to a covered folder. */
+/** Throws {@linkcode CommandError} if other applications run with a shared volume of these covers, or can write to a covered folder. */
 export async function requireNoSharers(
-  places: readonly Place[],
+  covers: readonly Cover[],
   { known, api, action }: Pick<Deployment, "known" | "api" | "action">,
 ): Promise<void> {
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const running = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) => workloads)
     .filter((each) => each.status !== "stopped" && !hasEnded(each));
-  for (const { path, volume, application } of places) {
+  for (const { path, volume, application } of covers) {
     const isShared = ownSharedVolumes({ known }).includes(volume);
     const user = running.find(({ sourceRequest: request }) =>
       request?.replica?.application !== application &&
       request?.mounts.some(({ type, source, readOnly }) =>
-        type === "bind" && (isShared || !readOnly) && needsPlace(source, { path })
+        type === "bind" && (isShared || !readOnly) && needsCover(source, { path })
       )
     );
     if (user === undefined) continue;

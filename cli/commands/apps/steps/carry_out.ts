@@ -61,7 +61,7 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
   }
   copyLocks.dispose();
   if (code === exitCode.ok) {
-    await raiseBarriers(journal.changes.places, io);
+    await raiseBarriers(journal.changes.covers, io);
     await finish(plans, journal);
     for (const deployment of plans) await awaitCopies(deployment);
   }

@@ -14,15 +14,15 @@ type Project = Pick<Leaving, "project" | "known" | "root">;
 
 /** Returns the covered folders. Throws an Error with a reason if one is not mounted on this node. */
 export async function coveredFolders({ project, known, root }: Project): Promise<Destination[]> {
-  const places = (await root.places()).filter(({ isPlaced }) => isPlaced);
+  const covers = (await root.covers()).filter(({ isTaken }) => isTaken);
   const { volumes = [], outdated = {} } = known.folders ?? {};
   for (const { path, volume } of volumes) {
-    if (Object.hasOwn(outdated, volume) || places.some((each) => each.volume === volume)) continue;
+    if (Object.hasOwn(outdated, volume) || covers.some((each) => each.volume === volume)) continue;
     throw new Error(
       `${path} is not covered on this node; first run "hypercore checkout ${project.application.name} FOLDER"`,
     );
   }
-  return places.filter(({ volume }) => !ownSharedVolumes({ known }).includes(volume))
+  return covers.filter(({ volume }) => !ownSharedVolumes({ known }).includes(volume))
     .map(({ path, movedTo = path, volume }) => ({ path: movedTo, volume }));
 }
 

@@ -7,12 +7,12 @@
 import { ConnectError } from "@connectrpc/connect";
 import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
 import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
-import { originalText } from "../../../../agent/spec/home_text.ts";
+import { originalText } from "../../../../agent/spec/home/home_text.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
@@ -100,7 +100,7 @@ async function plan(
   );
   const { names, slots } = mountedVolumes(application, nodeId);
   const ofPaths = [
-    ...(await root.places()).map(({ volume }) => volume),
+    ...(await root.covers()).map(({ volume }) => volume),
     ...filledMounts({ project, known }).map(({ mount }) => mount.source),
   ];
   const leaving = {
@@ -157,7 +157,7 @@ async function requireWholeProject(
 /** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the application's services. */
 async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   const { project: { application }, volumes, root, api } = leaving;
-  await requireNoSharers(await root.places(), leaving);
+  await requireNoSharers(await root.covers(), leaving);
   const names = volumes.map(({ name }) => name);
   for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
     if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);
@@ -203,14 +203,14 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
   using held = new DisposableStack();
   const copies = await openCopies(destinations, { ...writing, held });
   // The copy for a mount point has taken its cover off, to reach the disk below.
-  await api.client(PlaceService).settle({ application });
+  await api.client(CoverService).settle({ application });
   await journal.begin([writing]);
   try {
     await fillCopies(copies, writing);
   } catch (error) {
     await undo(copies, writing);
     held.dispose();
-    await api.client(PlaceService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+    await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
     throw error;
   }
   try {
@@ -226,7 +226,7 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
     }
     held.dispose();
     await root.putOriginalsBack(); // only the consents that no deployment has used are left
-    await api.client(PlaceService).settle({ application });
+    await api.client(CoverService).settle({ application });
     await restorePolicies(writing, signal);
   } catch (cause) {
     await journal.end("failed");

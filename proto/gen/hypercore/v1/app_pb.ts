@@ -337,7 +337,7 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
   folders?: AppFolders | undefined;
 
   /**
-   * Absent unless it has folders in place.
+   * Absent unless it has covered folders.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */
@@ -1843,7 +1843,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   copies: number;
 
   /**
-   * Absent unless it has folders in place.
+   * Absent unless it has covered folders.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */

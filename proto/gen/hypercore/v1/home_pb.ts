@@ -187,7 +187,7 @@ export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
  */
 export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   /**
-   * The first has a folder in place.
+   * The first has a covered folder.
    *
    * @generated from field: repeated string volumes = 1;
    */
@@ -242,7 +242,7 @@ export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 6);
 
 /**
- * Where the files of an application's folders in place are.
+ * Where the files of an application's covered folders are.
  *
  * @generated from message hypercore.v1.AppHome
  */
@@ -330,7 +330,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
   dockerVolume: string;
 
   /**
-   * That of its SharedFolder; empty while it is not in place.
+   * That of its SharedFolder; empty while it is not covered.
    *
    * @generated from field: string path = 4;
    */
@@ -359,7 +359,7 @@ export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 9);
 
 /**
- * A folder that another application has in place.
+ * A folder that another application has covered.
  *
  * @generated from message hypercore.v1.SharedFolder
  */

@@ -120,7 +120,7 @@ export const ProjectFileSchema: GenMessage<ProjectFile> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_project, 1);
 
 /**
- * The folder of a node from which alone an application is deployed. See agent/spec/project_home.ts.
+ * The folder of a node from which alone an application is deployed. See agent/spec/home/project_home.ts.
  *
  * @generated from message hypercore.v1.ProjectHome
  */

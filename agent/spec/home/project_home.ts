@@ -1,13 +1,13 @@
 /** Who may deploy an application that has real paths of its project: only root at its home. See docs/trust.md. */
 
 import { posix } from "node:path";
-import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppFolders, Service, ServiceMount } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ProjectHome } from "../../proto/gen/hypercore/v1/project_pb.ts";
-import { isWithin } from "../../runtime/volumes/names.ts";
-import { overlaps } from "./folders.ts";
-import { mountName, mountsOf } from "./mount_sources.ts";
-import { belongsToNode } from "./system_paths.ts";
+import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppFolders, Service, ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ProjectHome } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
+import { overlaps } from "../folders.ts";
+import { mountName, mountsOf } from "../mount_sources.ts";
+import { belongsToNode } from "../system_paths.ts";
 
 /** A deployment or a job, as far as it decides whether that comes from the home. */
 export interface HomeRequest {

@@ -20,10 +20,10 @@ export interface Entry {
 }
 
 /**
- * The system calls for places. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
+ * The system calls for covers. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
  * the states between them only for an instant. Each throws `failed` or `exhausted`.
  */
-export class PlaceCalls {
+export class CoverCalls {
   /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
   mountFailing(target: ForeignFile, { source, type }: { source: string; type: string }): void {
     const { open, mount } = libc;

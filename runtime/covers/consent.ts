@@ -3,23 +3,23 @@ import { exists, ignoreMissing } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
-import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
 import { isOnNetwork } from "./systemd.ts";
-import { hasDiskAt } from "./covers.ts";
-import { PlaceMounts } from "./mod.ts";
-import { PlaceTransitions } from "./transitions.ts";
+import { hasDiskAt } from "./layers.ts";
+import { CoverMounts } from "./mod.ts";
+import { CoverTransitions } from "./transitions.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
-/** Root's consent to the places of one application. */
-export class PlaceConsent {
-  constructor(private readonly store: PlaceStore, private readonly application: string) {}
+/** Root's consent to the covers of one application. */
+export class CoverConsent {
+  constructor(private readonly store: CoverStore, private readonly application: string) {}
 
   /** Returns why a real path cannot be covered; undefined if it can, or is. A missing folder can. */
   async obstacle(path: string): Promise<string | undefined> {
     const overlaps = (other: string) => isWithin(path, other) || isWithin(other, path);
     const other = (await this.store.list()).filter((each) =>
-      each.isPlaced || each.application !== this.application
+      each.isTaken || each.application !== this.application
     ).find((each) => overlaps(locationOf(each)));
     if (other?.application === this.application && locationOf(other) === path) return undefined;
     if (other !== undefined) {
@@ -42,7 +42,7 @@ export class PlaceConsent {
    * Stores the consent for these folders, all or none. With `isAsked`, this node becomes the application's home again. Returns a function
    * that withdraws the new consents on which the agent has not acted. Throws `precondition`.
    */
-  async give(folders: readonly PlacedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
+  async give(folders: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
@@ -51,7 +51,7 @@ export class PlaceConsent {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
       const known = await this.#recover(id);
-      const reason = known?.isPlaced &&
+      const reason = known?.isTaken &&
           (known.volume !== volume || locationOf(known) !== path)
         ? `it shows volume "${known.volume}" at ${
           locationOf(known)
@@ -62,7 +62,7 @@ export class PlaceConsent {
       if (reason !== undefined) {
         throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
-      if (known?.isPlaced) continue;
+      if (known?.isTaken) continue;
       const original = {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
@@ -72,19 +72,19 @@ export class PlaceConsent {
     }
     for (const { id } of isAsked ? own : []) {
       using _lock = await store.lock(id);
-      const place = await store.get(id);
-      if (place !== undefined) await store.put({ ...place, askedAtMs, isAsked });
+      const cover = await store.get(id);
+      if (cover !== undefined) await store.put({ ...cover, askedAtMs, isAsked });
     }
     const kept = added.move();
     return () => kept.disposeAsync();
   }
 
-  #recover(id: string): Promise<Place | undefined> {
-    return new PlaceTransitions(new PlaceMounts(this.store.dataDir)).recover(id);
+  #recover(id: string): Promise<Cover | undefined> {
+    return new CoverTransitions(new CoverMounts(this.store.dataDir)).recover(id);
   }
 
   async #withdraw(id: string): Promise<void> {
     using _lock = await this.store.lock(id);
-    if (!(await this.#recover(id))?.isPlaced) await this.store.remove(id);
+    if (!(await this.#recover(id))?.isTaken) await this.store.remove(id);
   }
 }

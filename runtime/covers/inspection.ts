@@ -3,18 +3,18 @@ import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { exists, isEmptyDirectory } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
-import { mountsOfPlace } from "./covers.ts";
+import { mountsOfCover } from "./layers.ts";
 import { carryEdits, forgetMoments, listEdits, MAX_LATE_EDITS, momentMs } from "./late_edits.ts";
-import type { PlaceMounts } from "./mod.ts";
-import type { Place } from "./place_store.ts";
+import type { CoverMounts } from "./mod.ts";
+import type { Cover } from "./cover_store.ts";
 import { shutOutShells } from "./stale_shells.ts";
 import { DISK_ENTRIES } from "../volumes/names.ts";
 
-/** Number of files that {@linkcode Place.lateChanges} names. */
+/** Number of files that {@linkcode Cover.lateChanges} names. */
 const EXAMPLES = 3;
 
 interface Inspecting {
-  mounts: PlaceMounts;
+  mounts: CoverMounts;
   /** The original if it is a mount point, and so has no path any more. */
   below?: ForeignFile;
   log: Log;
@@ -23,23 +23,23 @@ interface Inspecting {
 
 /**
  * Ends the use of a newly covered folder's original: shuts out the shells in it, and carries its last edits into the volume. That visits
- * all files, so it follows the cover, for which other applications may wait. Repeat it until the place has `lateChanges`.
+ * all files, so it follows the live mount, for which other applications may wait. Repeat it until the cover has `lateChanges`.
  */
 export async function inspectOriginal(id: string, inspecting: Inspecting): Promise<void> {
   const { mounts: { store, volumes }, below, log, signal } = inspecting;
-  const place = await store.get(id);
-  if (!place?.isPlaced || place.lateChanges !== undefined) return;
-  const { volume, original, path } = place;
+  const cover = await store.get(id);
+  if (!cover?.isTaken || cover.lateChanges !== undefined) return;
+  const { volume, original, path } = cover;
   if (below === undefined && (original === undefined || !await exists(original))) {
-    if (!place.isMountPoint) await store.update(place, { lateChanges: [] });
+    if (!cover.isMountPoint) await store.update(cover, { lateChanges: [] });
     return;
   }
   const open = () => below?.open(".") ?? openWithoutLinks(original!);
-  const sinceMs = await momentMs("last-pass-began", { store: volumes, volume }) ?? place.askedAtMs;
+  const sinceMs = await momentMs("last-pass-began", { store: volumes, volume }) ?? cover.askedAtMs;
   using before = open();
-  const earlier = place.edits ?? await listEdits(before, { sinceMs, signal });
+  const earlier = cover.edits ?? await listEdits(before, { sinceMs, signal });
   // From now on, ctimes no longer tell the user's changes from ours.
-  if (place.edits === undefined) await store.update(place, { edits: earlier });
+  if (cover.edits === undefined) await store.update(cover, { edits: earlier });
   if (original !== undefined) {
     using _lock = await store.lock(id);
     if (!await exists(original)) return; // it is back at its path
@@ -47,28 +47,28 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
       log.warn("cannot shut programs out of an original folder", { path, reason: reasonOf(error) })
     );
   }
-  if (mountsOfPlace(place).cover === undefined) return;
+  if (mountsOfCover(cover).live === undefined) return;
   using after = open();
   const later = await listEdits(after, { sinceMs, ignoresRenames: true, signal });
   const edits = [...new Set([...earlier, ...later])].filter((each) =>
-    !place.isMountPoint || !DISK_ENTRIES.includes(each.split("/")[1])
+    !cover.isMountPoint || !DISK_ENTRIES.includes(each.split("/")[1])
   );
   // An empty folder, as `checkout` takes one, is no request to delete the volume's files.
   const isEdited = edits.length > 0 && !await isEmptyDirectory(after.path);
-  const left = isEdited ? await carry(edits, { ...inspecting, place, original: after }) : [];
+  const left = isEdited ? await carry(edits, { ...inspecting, cover, original: after }) : [];
   // The last ones are files rather than the folders around them.
   const lateChanges = left.slice(-EXAMPLES).map((each) =>
     Buffer.from(each, "latin1").toString().replace("./", "")
   );
-  await store.update(place, { edits: undefined, lateChanges });
+  await store.update(cover, { edits: undefined, lateChanges });
   await forgetMoments({ store: volumes, volume });
 }
 
 /** Returns edits that the volume has not got. */
 async function carry(
   edits: string[],
-  { place: { volume, path, inode }, original, mounts: { volumes }, log, signal }: Inspecting & {
-    place: Place;
+  { cover: { volume, path, inode }, original, mounts: { volumes }, log, signal }: Inspecting & {
+    cover: Cover;
     original: ForeignFile;
   },
 ): Promise<string[]> {

@@ -1,72 +1,72 @@
 /**
- * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Places} follows that
- * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/places has the mounts.
+ * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Covers} follows that
+ * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/covers has the mounts.
  */
 
-import { PlaceService, type SettlePlacesRequest } from "../../../proto/gen/hypercore/v1/place_pb.ts";
+import { CoverService, type SettleCoversRequest } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import { barsContainers, mountsOfPlace } from "../../../runtime/places/covers.ts";
-import { PlaceMounts } from "../../../runtime/places/mod.ts";
-import { locationOf, type Place, PlaceStore } from "../../../runtime/places/place_store.ts";
-import { programsIn } from "../../../runtime/places/programs.ts";
+import { barsContainers, mountsOfCover } from "../../../runtime/covers/layers.ts";
+import { CoverMounts } from "../../../runtime/covers/mod.ts";
+import { type Cover, CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
+import { programsIn } from "../../../runtime/covers/programs.ts";
 import { clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
-import type { PlacedVolumes } from "../volumes/placed_volumes.ts";
+import type { CoveringVolumes } from "../volumes/covering_volumes.ts";
 import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
-import { PlainCopy } from "../../../runtime/places/plain_copy.ts";
-import { shutOutShells } from "../../../runtime/places/stale_shells.ts";
+import { PlainCopy } from "../../../runtime/covers/plain_copy.ts";
+import { shutOutShells } from "../../../runtime/covers/stale_shells.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
-/** Interval of reconciling while a place is not live, and otherwise; milliseconds. */
+/** Interval of reconciling while a cover is not live, and otherwise; milliseconds. */
 const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
-/** Time for which the agent's stop waits for a place whose volume stalls, milliseconds. */
+/** Time for which the agent's stop waits for a cover whose volume stalls, milliseconds. */
 const CLOSE_MS = 2_000;
 
-export interface PlacesOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
+export interface CoversOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
   nodeName: string;
   dataDir: string;
   homes: HomeRecords;
 }
 
 /** The covered folders of this node. Their mounts outlast the agent. */
-export class Places implements Feature, PlacedVolumes {
-  readonly clientApis = [clientApi(PlaceService, {
+export class Covers implements Feature, CoveringVolumes {
+  readonly clientApis = [clientApi(CoverService, {
     methods: { settle: (request, { signal }) => untilAborted(this.#settle(request), signal) },
     access: { settle: { role: "operate" } },
   })];
-  readonly #options: PlacesOptions;
-  readonly #store: PlaceStore;
-  readonly #mounts: PlaceMounts;
+  readonly #options: CoversOptions;
+  readonly #store: CoverStore;
+  readonly #mounts: CoverMounts;
   readonly #reconciler: Reconciler;
-  /** By volume, so that one that stalls delays no other. Inspections go by the id of their place. */
+  /** By volume, so that one that stalls delays no other. Inspections go by the id of their cover. */
   readonly #turns = new KeyedLock();
   readonly #publishing = new SharedRuns(() => this.#publish());
   readonly #closing = new AbortController();
-  /** Why the latest reconciling has failed, by the id of the place. */
+  /** Why the latest reconciling has failed, by the id of the cover. */
   readonly #problems = new Map<string, string>();
   /** Result of the latest {@linkcode #read}. */
-  #known: readonly Place[] = [];
+  #known: readonly Cover[] = [];
   #woken = new AbortController();
   #running: Promise<void> | undefined;
 
-  constructor(options: PlacesOptions) {
+  constructor(options: CoversOptions) {
     this.#options = options;
-    const store = this.#store = new PlaceStore(options.dataDir);
-    const mounts = this.#mounts = new PlaceMounts(options.dataDir);
+    const store = this.#store = new CoverStore(options.dataDir);
+    const mounts = this.#mounts = new CoverMounts(options.dataDir);
     this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
   }
 
-  /** Finds the covers of an earlier agent. Call it before the leases are taken over. */
+  /** Finds the live mounts of an earlier agent. Call it before the leases are taken over. */
   async load(): Promise<void> {
-    for (const place of await this.#read()) {
-      if (mountsOfPlace(place).cover !== undefined) this.#reconciler.leased.set(place.id, place.volume);
+    for (const cover of await this.#read()) {
+      if (mountsOfCover(cover).live !== undefined) this.#reconciler.leased.set(cover.id, cover.volume);
     }
   }
 
@@ -83,7 +83,7 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async pathsOf(name: string): Promise<string[]> {
-    return (await this.#read()).filter(({ volume, isPlaced }) => isPlaced && volume === name).map(locationOf);
+    return (await this.#read()).filter(({ volume, isTaken }) => isTaken && volume === name).map(locationOf);
   }
 
   wake(name: string): void {
@@ -94,8 +94,8 @@ export class Places implements Feature, PlacedVolumes {
     using stack = new DisposableStack();
     stack.defer(() => this.#woken.abort());
     stack.use(this.#reconciler.ban(names));
-    for (const place of this.#known.filter(({ volume }) => names.includes(volume))) {
-      await this.#mounts.seal(place, () => this.#options.volumes.sharers?.refresh());
+    for (const cover of this.#known.filter(({ volume }) => names.includes(volume))) {
+      await this.#mounts.seal(cover, () => this.#options.volumes.sharers?.refresh());
     }
     return stack.move();
   }
@@ -106,17 +106,17 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   isCutOff(path: string): boolean {
-    const place = this.#known.find((each) => locationOf(each) === path);
-    return place === undefined || mountsOfPlace(place).cover?.path !== path;
+    const cover = this.#known.find((each) => locationOf(each) === path);
+    return cover === undefined || mountsOfCover(cover).live?.path !== path;
   }
 
   async releaseEmpty(name: string): Promise<void> {
     const { signal } = this.#closing;
-    for (const place of await this.#read()) {
-      if (place.volume !== name || mountsOfPlace(place).cover === undefined) continue;
+    for (const cover of await this.#read()) {
+      if (cover.volume !== name || mountsOfCover(cover).live === undefined) continue;
       if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
       // The copy takes along what is written meanwhile, and the folder's owner and mode.
-      using copy = await PlainCopy.open({ ...place, path: locationOf(place) }, this.#store);
+      using copy = await PlainCopy.open({ ...cover, path: locationOf(cover) }, this.#store);
       await copy.begin(signal);
       await copy.finish(signal);
       await copy.install();
@@ -137,11 +137,11 @@ export class Places implements Feature, PlacedVolumes {
 
   uncover(name: string): void {
     using _ban = this.#reconciler.ban([name]);
-    for (const place of this.#known.filter(({ volume }) => volume === name)) {
+    for (const cover of this.#known.filter(({ volume }) => volume === name)) {
       try {
-        this.#mounts.uncover(place);
+        this.#mounts.uncover(cover);
       } catch (error) {
-        this.#report(place, error);
+        this.#report(cover, error);
       }
     }
   }
@@ -159,9 +159,9 @@ export class Places implements Feature, PlacedVolumes {
       const { signal } = this.#woken = new AbortController();
       try {
         const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
-        for (const place of due) {
-          void this.#reconcile(place).then(async () => {
-            if (!place.lateChanges && !this.#turns.isBusy(place.id)) await this.#inspect(place);
+        for (const cover of due) {
+          void this.#reconcile(cover).then(async () => {
+            if (!cover.lateChanges && !this.#turns.isBusy(cover.id)) await this.#inspect(cover);
           });
         }
         await this.#publishing.run();
@@ -175,42 +175,42 @@ export class Places implements Feature, PlacedVolumes {
     }
   }
 
-  async #settle({ application, awaitsInspection }: SettlePlacesRequest) {
+  async #settle({ application, awaitsInspection }: SettleCoversRequest) {
     const own = async () => (await this.#read()).filter((each) => each.application === application);
     // A node that takes over from another home covers only after it has published that.
     for (let pass = 0; pass < 2; pass++) {
-      await allDone((await own()).map((place) => this.#reconcile(place)));
-      if (awaitsInspection) await allDone((await own()).map((place) => this.#inspect(place)));
+      await allDone((await own()).map((cover) => this.#reconcile(cover)));
+      if (awaitsInspection) await allDone((await own()).map((cover) => this.#inspect(cover)));
       await this.#publishing.run();
     }
-    return { places: await Promise.all((await own()).map((place) => this.#status(place))) };
+    return { covers: await Promise.all((await own()).map((cover) => this.#status(cover))) };
   }
 
-  async #status(place: Place) {
-    const { cover } = mountsOfPlace(place);
-    const state = !place.isPlaced ? "pending" : cover ? "live" : "away";
-    const folder = await this.#describe(place);
+  async #status(cover: Cover) {
+    const { live } = mountsOfCover(cover);
+    const state = !cover.isTaken ? "pending" : live ? "live" : "away";
+    const folder = await this.#describe(cover);
     const warnings = [
       folder.original !== "" && await originalWarning(folder),
-      cover?.isUnbindable && !await barsContainers(place) &&
+      live?.isUnbindable && !await barsContainers(cover) &&
       "this kernel cannot keep Docker from mounting covered folders, so start no container of Docker with them",
     ];
     return { ...folder, state, warning: warnings.filter(Boolean).join("\n") };
   }
 
   /** Never throws. */
-  async #reconcile(place: Place): Promise<void> {
+  async #reconcile(cover: Cover): Promise<void> {
     const { signal } = this.#closing;
     try {
-      await this.#turns.run(place.volume, () => this.#reconciler.reconcile(place.id), { signal });
-      this.#problems.delete(place.id);
+      await this.#turns.run(cover.volume, () => this.#reconciler.reconcile(cover.id), { signal });
+      this.#problems.delete(cover.id);
     } catch (error) {
-      if (!signal.aborted) this.#report(place, error);
+      if (!signal.aborted) this.#report(cover, error);
     }
   }
 
   /** Never throws. */
-  async #inspect({ id, path }: Place): Promise<void> {
+  async #inspect({ id, path }: Cover): Promise<void> {
     const { signal } = this.#closing;
     await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
       if (!signal.aborted) {
@@ -224,24 +224,24 @@ export class Places implements Feature, PlacedVolumes {
     const { leased } = this.#reconciler;
     const leasedIds = [...leased.keys()];
     const all = await this.#read();
-    const placed = all.filter(({ isPlaced }) => isPlaced);
-    for (const id of leasedIds.filter((id) => !placed.some((each) => each.id === id))) {
+    const taken = all.filter(({ isTaken }) => isTaken);
+    for (const id of leasedIds.filter((id) => !taken.some((each) => each.id === id))) {
       leased.delete(id);
       if (!this.#turns.isBusy(id)) this.#reconciler.closeOriginal(id);
     }
-    const byApplication = Map.groupBy(placed, ({ application }) => application);
-    for (const [application, places] of byApplication) {
-      const folders = await Promise.all(places.map(async (place) => {
+    const byApplication = Map.groupBy(taken, ({ application }) => application);
+    for (const [application, covers] of byApplication) {
+      const folders = await Promise.all(covers.map(async (cover) => {
         // Screens invite the user to delete the original, which until its inspection would count as an edit.
-        const folder = await this.#describe({ ...place, original: place.lateChanges && place.original });
-        return leased.has(place.id) && mountsOfPlace(place).cover !== undefined
+        const folder = await this.#describe({ ...cover, original: cover.lateChanges && cover.original });
+        return leased.has(cover.id) && mountsOfCover(cover).live !== undefined
           ? folder
           : { ...folder, problem: folder.problem || "its volume is not mounted there yet" };
       }));
       await homes.publish(application, {
         node,
         folders,
-        askedAtMs: Math.max(...places.map(({ askedAtMs }) => askedAtMs)),
+        askedAtMs: Math.max(...covers.map(({ askedAtMs }) => askedAtMs)),
       });
     }
     for (const application of homes.published()) {
@@ -249,23 +249,23 @@ export class Places implements Feature, PlacedVolumes {
     }
   }
 
-  async #describe(place: Place) {
-    const { id, volume, original = "" } = place;
+  async #describe(cover: Cover) {
+    const { id, volume, original = "" } = cover;
     const hasOriginal = original !== "" && await exists(original);
     return {
-      path: locationOf(place),
+      path: locationOf(cover),
       volume,
       original: hasOriginal ? original : "",
-      lateChanges: hasOriginal || place.isMountPoint ? place.lateChanges ?? [] : [],
+      lateChanges: hasOriginal || cover.isMountPoint ? cover.lateChanges ?? [] : [],
       problem: this.#problems.get(id) ?? "",
     };
   }
 
-  async #read(): Promise<readonly Place[]> {
+  async #read(): Promise<readonly Cover[]> {
     return this.#known = await this.#store.list();
   }
 
-  #report({ id, path }: Place, error: unknown): void {
+  #report({ id, path }: Cover, error: unknown): void {
     const reason = reasonOf(error);
     if (reason !== this.#problems.get(id)) {
       this.#options.log.warn("a covered folder is not live", { path, reason });

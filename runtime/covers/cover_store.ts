@@ -9,18 +9,18 @@ import {
   writeAtomically,
 } from "../lib/files.ts";
 
-/** Beginning of the id of each place. No id of a container has it. */
-export const PLACE_PREFIX = "place_";
+/** Beginning of the id of each cover. No id of a container has it. */
+export const COVER_PREFIX = "cover_";
 
 /** A folder of this machine, and the volume that is to be mounted there. */
-export interface PlacedFolder {
+export interface VolumeAtPath {
   /** Absolute, without symbolic links. */
   path: string;
   volume: string;
 }
 
 /** Root's consent for one folder, and how far the agent has carried it out. */
-export interface Place extends PlacedFolder {
+export interface Cover extends VolumeAtPath {
   id: string;
   application: string;
   /** When root last asked for this node as the application's home, milliseconds since the epoch. */
@@ -28,10 +28,10 @@ export interface Place extends PlacedFolder {
   /** Whether `checkout` has asked for it. Its volume has the files already, so it waits for no deployment. */
   isAsked?: boolean;
   /** Whether the failing mount has taken the path. */
-  isPlaced?: boolean;
+  isTaken?: boolean;
   /** Inode number of the folder that was copied. Absent if it was missing, and may be created, or if another one has taken its path. */
   inode?: number;
-  /** Path to which the original was renamed, or, before `isPlaced`, may have been. */
+  /** Path to which the original was renamed, or, before `isTaken`, may have been. */
   original?: string;
   /** Whether the original is a file system of its own, which stays below the failing mount. */
   isMountPoint?: boolean;
@@ -47,53 +47,53 @@ export interface Place extends PlacedFolder {
   lateChanges?: string[];
 }
 
-/** The places of a node: one file for each in its data directory. Only root's own command adds one; see docs/trust.md. */
-export class PlaceStore {
+/** The covers of a node: one file for each in its data directory. Only root's own command adds one; see docs/trust.md. */
+export class CoverStore {
   readonly #dir: string;
 
   constructor(readonly dataDir: string) {
-    this.#dir = `${dataDir}/places`;
+    this.#dir = `${dataDir}/covers`;
   }
 
   /** Returns the id for a path. It differs between the agents of one machine. */
   idOf(path: string): string {
-    return PLACE_PREFIX + createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
+    return COVER_PREFIX + createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
   }
 
-  /** Returns all places, ordered by path. */
-  async list(): Promise<Place[]> {
+  /** Returns all covers, ordered by path. */
+  async list(): Promise<Cover[]> {
     const ids = (await readdir(this.#dir).catch(ignoreMissing) ?? []).flatMap((name) =>
       /^(\w+)\.json$/.exec(name)?.[1] ?? []
     );
-    const places = await Promise.all(ids.map((id) => this.get(id)));
-    return places.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
+    const covers = await Promise.all(ids.map((id) => this.get(id)));
+    return covers.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
   }
 
-  async get(id: string): Promise<Place | undefined> {
+  async get(id: string): Promise<Cover | undefined> {
     const text = await readIfExists(`${this.#dir}/${id}.json`);
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** Stores a place durably, and returns it. The caller holds its lock. */
-  async put(place: Place): Promise<Place> {
-    await writeAtomically(`${this.#dir}/${place.id}.json`, JSON.stringify(place));
-    return place;
+  /** Stores a cover durably, and returns it. The caller holds its lock. */
+  async put(cover: Cover): Promise<Cover> {
+    await writeAtomically(`${this.#dir}/${cover.id}.json`, JSON.stringify(cover));
+    return cover;
   }
 
-  /** Takes the lock of a place and changes these fields, unless it has ended. */
-  async update({ id, original }: Place, fields: Partial<Place>): Promise<void> {
+  /** Takes the lock of a cover and changes these fields, unless it has ended. */
+  async update({ id, original }: Cover, fields: Partial<Cover>): Promise<void> {
     using _lock = await this.lock(id);
     const present = await this.get(id);
-    if (present?.isPlaced && present.original === original) await this.put({ ...present, ...fields });
+    if (present?.isTaken && present.original === original) await this.put({ ...present, ...fields });
   }
 
-  /** Forgets a place. The caller holds its lock. */
+  /** Forgets a cover. The caller holds its lock. */
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
     await syncDirectory(this.#dir);
   }
 
-  /** Keeps other processes from changing a place or its mounts, until disposal. */
+  /** Keeps other processes from changing a cover or its mounts, until disposal. */
   async lock(id: string): Promise<Disposable> {
     const file = await this.#openLock(id);
     await file.lock(true);
@@ -113,7 +113,7 @@ export class PlaceStore {
   }
 }
 
-/** Returns the path at which a place is now. */
-export function locationOf({ path, movedTo }: Place): string {
+/** Returns the path at which a cover is now. */
+export function locationOf({ path, movedTo }: Cover): string {
   return movedTo ?? path;
 }

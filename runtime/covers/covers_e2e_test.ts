@@ -7,136 +7,136 @@ import { run } from "../mirror/context.ts";
 import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
-import { parseMountTable, placeMounts } from "../volumes/mount_table.ts";
+import { mountedCovers, parseMountTable } from "../volumes/mount_table.ts";
 import { copyInto, disarm } from "../volumes/setuid_files.ts";
-import { PlaceConsent } from "./consent.ts";
-import { barsContainers, leadsTo, mountsOfPlace } from "./covers.ts";
-import { blockPlaces, PlaceTransitions, type Remains } from "./transitions.ts";
-import { PlaceMounts } from "./mod.ts";
-import { PlaceStore } from "./place_store.ts";
+import { CoverConsent } from "./consent.ts";
+import { barsContainers, leadsTo, mountsOfCover } from "./layers.ts";
+import { blockCovers, CoverTransitions, type Remains } from "./transitions.ts";
+import { CoverMounts } from "./mod.ts";
+import { CoverStore } from "./cover_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { ORIGINALS } from "../volumes/names.ts";
 
-/** A machine on a tmpfs, whose folder `site 1/data` is in place. `prepare` is a script that runs in that folder's parent before. */
-async function placedFolder(prepare = "") {
+/** A machine on a tmpfs, whose folder `site 1/data` is covered. `prepare` is a script that runs in that folder's parent before. */
+async function coveredFolder(prepare = "") {
   await using stack = new AsyncDisposableStack();
-  const dir = stack.adopt(await makeStateDir("hc-place-"), (dir) => Deno.remove(dir));
+  const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir));
   await run(["mount", "-t", "tmpfs", "--make-private", "tmpfs", dir]);
   stack.defer(() => run(["umount", "--lazy", dir]));
   const path = `${dir}/site 1/data`,
-    store = new PlaceStore(`${dir}/agent`),
-    mounts = new PlaceMounts(store.dataDir);
-  const volume = mounts.volumes.dataPath("site.files"), consent = new PlaceConsent(store, "site");
+    store = new CoverStore(`${dir}/agent`),
+    mounts = new CoverMounts(store.dataDir);
+  const volume = mounts.volumes.dataPath("site.files"), consent = new CoverConsent(store, "site");
   await shell(
     `mkdir -p "$1" "$2"; cd "$1/.."; ${prepare}\necho old >"$1/photo"; echo live >"$2/photo"`,
     path,
     volume,
   );
   await consent.give([{ path, volume: "site.files" }]);
-  const place = await new PlaceTransitions(mounts).take((await store.list())[0]);
-  const cover = async () => {
-    using files = await mounts.openFiles(place);
-    mounts.cover(place, files);
+  const cover = await new CoverTransitions(mounts).take((await store.list())[0]);
+  const show = async () => {
+    using files = await mounts.openFiles(cover);
+    mounts.cover(cover, files);
   };
   const end = async (remains: Remains | "files") => {
-    const ending = new PlaceTransitions(mounts);
-    if (remains !== "files") return await ending.end(place.id, remains);
-    using copy = await PlainCopy.open(place, store);
+    const ending = new CoverTransitions(mounts);
+    if (remains !== "files") return await ending.end(cover.id, remains);
+    using copy = await PlainCopy.open(cover, store);
     for (const step of ["begin", "finish"] as const) await copy[step](new AbortController().signal);
     await copy.install();
   };
   const photo = () => shell('cat "$1/photo"', path);
-  return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, place, cover, end, photo });
+  return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, cover, show, end, photo });
 }
 
 Deno.test("a covered path is live or fails, and its original leaves the project", async () => {
-  await using site = await placedFolder();
-  const { dir, path, place, mounts, store, photo } = site;
+  await using site = await coveredFolder();
+  const { dir, path, cover, mounts, store, photo } = site;
   assert.match(await photo(), FAILS);
-  assert.equal(await shell('ls -A "$1/site 1"; cat "$2/photo"', dir, place.original!), "data\nold");
-  await site.cover();
+  assert.equal(await shell('ls -A "$1/site 1"; cat "$2/photo"', dir, cover.original!), "data\nold");
+  await site.show();
   assert.equal(await photo(), "live");
-  assert.deepEqual(mountsOfPlace(place).cover!.options.slice(0, 3), ["rw", "nosuid", "nodev"]);
-  mounts.setUnbindable(mountsOfPlace(place).cover!, true);
+  assert.deepEqual(mountsOfCover(cover).live!.options.slice(0, 3), ["rw", "nosuid", "nodev"]);
+  mounts.setUnbindable(mountsOfCover(cover).live!, true);
   assert.match(await shell('mount --rbind "$1" "$2"', path, store.dataDir), /^mount: /);
   const asRunc = await shell(
     'unshare --mount --propagation=slave mount --rbind "$1" "$2"',
     path,
     store.dataDir,
   );
-  assert.equal(await barsContainers(place), asRunc !== "");
+  assert.equal(await barsContainers(cover), asRunc !== "");
   // As after a boot.
-  mounts.unblock(place);
+  mounts.unblock(cover);
   assert.match(await shell('busybox touch "$1/new"', path), /not permitted/);
-  assert.deepEqual([await blockPlaces(store.dataDir), await blockPlaces(store.dataDir)], [[], []]);
+  assert.deepEqual([await blockCovers(store.dataDir), await blockCovers(store.dataDir)], [[], []]);
   assert.match(await photo(), FAILS);
 });
 
 Deno.test("a covered path follows no link in its parents", async () => {
-  await using site = await placedFolder();
-  const { dir, place, mounts, volume, store, consent } = site;
+  await using site = await coveredFolder();
+  const { dir, cover, mounts, volume, store, consent } = site;
   await shell('cd "$1"; mv "site 1" renamed; mkdir -p other/data; ln -s other "site 1"', dir);
-  await site.cover();
+  await site.show();
   assert.equal(await shell('cd "$1"; cat renamed/data/photo; ls other/data', dir), "live");
-  mounts.unblock(place);
-  assert.equal((await blockPlaces(store.dataDir)).length, 1);
+  mounts.unblock(cover);
+  assert.equal((await blockCovers(store.dataDir)).length, 1);
   assert.match((await consent.obstacle(`${dir}/site 1/more`))!, /symbolic link/);
-  assert.match((await consent.obstacle(`${place.path}/inner`))!, /is a covered folder/);
+  assert.match((await consent.obstacle(`${cover.path}/inner`))!, /is a covered folder/);
   assert.match((await consent.obstacle(volume))!, /overlaps/);
 });
 
 Deno.test("a covered path is sealed only once no program can write there", async () => {
-  await using site = await placedFolder();
-  const { path, place, mounts } = site;
-  await site.cover();
+  await using site = await coveredFolder();
+  const { path, cover, mounts } = site;
+  await site.show();
   await using user = new OpenShell(), service = OpenShell.unshared("slave");
   for (const each of [user, service]) await each.run(`cd '${path}'; exec 3>>log`);
-  await assert.rejects(mounts.seal(place), /what bash \(pid \d+\).* still writes there/);
+  await assert.rejects(mounts.seal(cover), /what bash \(pid \d+\).* still writes there/);
   assert.equal(await site.photo(), "live");
   await user.run("exec 3>&-");
   await assert.rejects(
-    mounts.seal(place),
+    mounts.seal(cover),
     new RegExp(`what bash \\(pid ${await service.run("echo $$")}\\) still`),
   );
   await service.run("exec 3>&-; cd /");
-  await mounts.seal(place);
+  await mounts.seal(cover);
   assert.match(await user.run("touch late"), /Read-only/);
   assert.match(await service.run(`ls '${path}'`), FAILS);
-  await site.cover();
+  await site.show();
   assert.equal(await service.run(`cat '${path}/photo'`), "live");
 });
 
 Deno.test("a covered path is not sealed while its volume cannot be searched", async () => {
-  await using site = await placedFolder();
-  const { place, mounts, volume } = site;
+  await using site = await coveredFolder();
+  const { cover, mounts, volume } = site;
   await shell('rm -r "$1"; ln -s "$1" "$1"', volume);
-  await assert.rejects(mounts.seal(place), /loop of symbolic links/);
+  await assert.rejects(mounts.seal(cover), /loop of symbolic links/);
   await Deno.remove(volume);
-  await mounts.seal(place);
+  await mounts.seal(cover);
 });
 
 Deno.test("a program that writes to a renamed volume prevents the seal", async () => {
-  await using site = await placedFolder();
-  await site.cover();
+  await using site = await coveredFolder();
+  await site.show();
   await using service = OpenShell.unshared("private");
   await service.run(`cd '${site.path}'; exec 3>>log`);
   await shell('mv "$1" "$1.renamed"', site.volume);
-  await assert.rejects(site.mounts.seal(site.place), /still writes there/);
+  await assert.rejects(site.mounts.seal(site.cover), /still writes there/);
 });
 
-Deno.test("a path does not lead to its place below a renamed or covered parent", async () => {
-  await using site = await placedFolder();
-  const { dir, path, place } = site;
-  assert(leadsTo(path, place));
-  await site.cover();
-  assert(leadsTo(path, place));
+Deno.test("a path does not lead to its cover below a renamed or covered parent", async () => {
+  await using site = await coveredFolder();
+  const { dir, path, cover } = site;
+  assert(leadsTo(path, cover));
+  await site.show();
+  assert(leadsTo(path, cover));
   await shell('cd "$1"; mv "site 1" old; mkdir -p "$2"', dir, path);
-  assert(!leadsTo(path, place));
-  assert(leadsTo(`${dir}/old/data`, place));
+  assert(!leadsTo(path, cover));
+  assert(leadsTo(`${dir}/old/data`, cover));
   await shell('mount -t tmpfs tmpfs "$1/old"', dir);
-  assert(!leadsTo(`${dir}/old/data`, place));
+  assert(!leadsTo(`${dir}/old/data`, cover));
 });
 
 Deno.test("a covered path ends with the live files, the original or nothing", async () => {
@@ -148,22 +148,22 @@ Deno.test("a covered path ends with the live files, the original or nothing", as
     ["original", /^old$/, "mount -t tmpfs tmpfs data"],
   ];
   for (const [remains, expected, prepare] of cases) {
-    await using site = await placedFolder(prepare);
+    await using site = await coveredFolder(prepare);
     await Deno.rename(site.volume, `${site.volume}.away`);
     await assert.rejects(site.end("files"), /does not exist/);
     assert.match(await site.photo(), FAILS);
     await Deno.rename(`${site.volume}.away`, site.volume);
-    await site.cover();
+    await site.show();
     await shell('cd "$1"; chmod u+s photo; mknod null c 1 3', site.path);
     await site.end(remains);
     assert.match(await site.photo(), expected);
     assert.equal(await shell('find "$1/site 1" -perm -u+s -o -type c', site.dir), "");
-    assert.deepEqual([await site.store.list(), mountsOfPlace(site.place).failing], [[], undefined]);
+    assert.deepEqual([await site.store.list(), mountsOfCover(site.cover).failing], [[], undefined]);
   }
 });
 
 Deno.test("a released folder loses setuid bits and devices, but not setgid folders", async () => {
-  await using site = await placedFolder();
+  await using site = await coveredFolder();
   await shell(
     'cd "$1"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
     site.volume,
@@ -176,7 +176,7 @@ Deno.test("a released folder loses setuid bits and devices, but not setgid folde
 });
 
 Deno.test("no setuid bit or capability leaves a covered folder", async () => {
-  await using site = await placedFolder();
+  await using site = await coveredFolder();
   const tools = (path: string) => shell('find "$1" -name tool -printf "%m "; getcap -r "$1"', path);
   await shell('cd "$1"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', site.volume);
   assert.match(await tools(site.volume), /^6755 .*cap_wake_alarm/);
@@ -185,16 +185,16 @@ Deno.test("no setuid bit or capability leaves a covered folder", async () => {
 });
 
 Deno.test("the copy that ends a covered path follows no link in its draft", async () => {
-  await using site = await placedFolder();
-  const draft = `${site.store.dataDir}/${ORIGINALS}/draft-${site.place.id}`, other = `${site.dir}/other`;
+  await using site = await coveredFolder();
+  const draft = `${site.store.dataDir}/${ORIGINALS}/draft-${site.cover.id}`, other = `${site.dir}/other`;
   await shell('mkdir "$1" "$2"; ln -s "$2" "$1/files"', draft, other);
   await assert.rejects(site.end("files"), /symbolic link/);
   assert.equal(await shell('ls "$1"', other), "");
 });
 
 Deno.test("the FUSE mount of a user is no covered path", () => {
-  const place = {
-    id: "place_1",
+  const cover = {
+    id: "cover_1",
     application: "site",
     path: "/srv/a",
     volume: "site.a",
@@ -202,23 +202,23 @@ Deno.test("the FUSE mount of a user is no covered path", () => {
   };
   const found = [0, 1000].map((uid) => {
     const table = parseMountTable(
-      `2 1 0:9 / /mnt rw - fuse.place_1 hypercore:site rw,user_id=${uid},group_id=0`,
+      `2 1 0:9 / /mnt rw - fuse.cover_1 hypercore:site rw,user_id=${uid},group_id=0`,
     );
-    return [mountsOfPlace(place, table).failing?.path, placeMounts(table).length];
+    return [mountsOfCover(cover, table).failing?.path, mountedCovers(table).length];
   });
   assert.deepEqual(found, [["/mnt", 1], [undefined, 0]]);
 });
 
 Deno.test("programs of the machine neither keep a mirror nor write to one that has left", async (t) => {
-  await using site = await placedFolder();
+  await using site = await coveredFolder();
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
-  const [a, b] = nodes, { path, place, mounts } = site;
+  const [a, b] = nodes, { path, cover, mounts } = site;
   for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
   await a.copy.holder.catchUp(b, FULL_SPEED);
   const mount = async () => {
     await a.mount([b]);
     using files = openRoot(a.data);
-    mounts.cover(place, files);
+    mounts.cover(cover, files);
   };
   await mount();
   await using user = new OpenShell(), other = OpenShell.unshared("private");
@@ -238,8 +238,8 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
     const fence = new WatchdogFence({ stateDir: a.site.dir, containerdNamespace: "unused" });
     await using _ = { [Symbol.asyncDispose]: () => fence.set(new Map()) };
     await b.kill("export", "SIGSTOP");
-    await fence.set(new Map([[place.id, [{ atMs: 0, heartbeat: { copyId: a.id, leaseMs: 1_000 } }]]]));
-    await until("it is uncovered", () => mountsOfPlace(place).cover === undefined);
+    await fence.set(new Map([[cover.id, [{ atMs: 0, heartbeat: { copyId: a.id, leaseMs: 1_000 } }]]]));
+    await until("it is uncovered", () => mountsOfCover(cover).live === undefined);
     assert.match(await site.photo(), FAILS);
     await until(
       "the open file fails",
@@ -249,7 +249,7 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
 });
 
 Deno.test("copies keep setgid folders, though their programs cannot set that bit", async () => {
-  await using site = await placedFolder();
+  await using site = await coveredFolder();
   const { signal } = new AbortController(), { volume: root } = site;
   await shell(
     'install -d -m 2770 -g 33 "$1/part/shared"; : >"$1/new"; mv "$1/new" "$1/part/shared"; mv "$1/photo" "$1/part"',
@@ -269,7 +269,7 @@ Deno.test("copies keep setgid folders, though their programs cannot set that bit
 });
 
 Deno.test("the programs of copies cannot set a setuid bit or a capability", async () => {
-  await using site = await placedFolder();
+  await using site = await coveredFolder();
   const { signal } = new AbortController(), path = `${site.volume}/photo`;
   const script = 'chmod 600 "$0"; chmod 4600 "$0"; ! setcap cap_wake_alarm=p "$0"';
   await using helper = new FileHelper("sh", ["-ec", script, path], {
@@ -282,7 +282,7 @@ Deno.test("the programs of copies cannot set a setuid bit or a capability", asyn
 });
 
 Deno.test("the root of a user namespace can neither reach nor plant a folder of originals", async () => {
-  await using site = await placedFolder(
+  await using site = await coveredFolder(
     "mkdir own planted; mount -t tmpfs tmpfs own; mount -t tmpfs tmpfs planted",
   );
   const { mounts } = site, [own, planted] = ["own", "planted"].map((name) => `${site.dir}/site 1/${name}`);

@@ -10,10 +10,10 @@ import { LiveCopy } from "../volumes/live_copy.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { DISK_ENTRIES, nameWithTime } from "../volumes/names.ts";
 import { disarm } from "../volumes/setuid_files.ts";
-import { PlaceMounts } from "./mod.ts";
-import type { Entry } from "./place_calls.ts";
-import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
-import { PlaceTransitions } from "./transitions.ts";
+import { CoverMounts } from "./mod.ts";
+import type { Entry } from "./cover_calls.ts";
+import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
+import { CoverTransitions } from "./transitions.ts";
 
 /** Name of the copy within a draft, which only root can enter. */
 const FILES = "files";
@@ -21,7 +21,7 @@ const FILES = "files";
 const MARGIN = 0.1;
 
 /** A path of this machine that gets the files of a volume. */
-export interface Destination extends PlacedFolder {
+export interface Destination extends VolumeAtPath {
   /** Relative path of the file or folder in the volume; empty or absent for all of it. */
   inner?: string;
   /** Whether no user of the machine can reach it, so that setuid files and devices may stay. */
@@ -38,9 +38,9 @@ export interface Destination extends PlacedFolder {
  */
 export class PlainCopy implements Disposable {
   readonly #held = new DisposableStack();
-  readonly #store: PlaceStore;
-  readonly #mounts: PlaceMounts;
-  #place: Place | undefined;
+  readonly #store: CoverStore;
+  readonly #mounts: CoverMounts;
+  #cover: Cover | undefined;
   #target!: Entry;
   /** The folder at the path if its entries are replaced, because it cannot be renamed. */
   #fixed: ForeignFile | undefined;
@@ -49,13 +49,13 @@ export class PlainCopy implements Disposable {
   #draft!: ForeignFile;
   #live: { files: ForeignFile; copy: LiveCopy } | undefined;
 
-  private constructor(readonly destination: Destination, store: PlaceStore) {
+  private constructor(readonly destination: Destination, store: CoverStore) {
     this.#store = store;
-    this.#mounts = new PlaceMounts(store.dataDir);
+    this.#mounts = new CoverMounts(store.dataDir);
   }
 
   /** Creates the folders around the path. Throws `precondition` if it cannot be replaced. */
-  static async open(destination: Destination, store: PlaceStore): Promise<PlainCopy> {
+  static async open(destination: Destination, store: CoverStore): Promise<PlainCopy> {
     using opening = new DisposableStack();
     const copy = opening.use(new PlainCopy(destination, store));
     await copy.#openTarget();
@@ -85,12 +85,12 @@ export class PlainCopy implements Disposable {
 
   /** Whether the path was a covered folder when this was opened. */
   get isCovered(): boolean {
-    return this.#place !== undefined;
+    return this.#cover !== undefined;
   }
 
   /** Reports whether an earlier instance has left files that it has not installed, or the path is still covered, missing or empty. */
   async isPending(): Promise<boolean> {
-    if (this.#place !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
+    if (this.#cover !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
     return !await exists(this.destination.path) || await isEmptyDirectory(this.destination.path);
   }
 
@@ -107,7 +107,7 @@ export class PlainCopy implements Disposable {
     return this.#live!.copy.catchUp(signal);
   }
 
-  /** Completes the draft once the workloads have stopped. A covered path fails from now on; throws like `PlaceMounts.seal`. */
+  /** Completes the draft once the workloads have stopped. A covered path fails from now on; throws like `CoverMounts.seal`. */
   async finish(signal: AbortSignal): Promise<void> {
     await this.#seal();
     await this.#live!.copy.finish(signal);
@@ -131,18 +131,18 @@ export class PlainCopy implements Disposable {
     await this.#checked();
   }
 
-  /** Puts the draft at the path, and ends a place there. Returns where the replaced files are; undefined if there were none. */
+  /** Puts the draft at the path, and ends a cover there. Returns where the replaced files are; undefined if there were none. */
   async install(): Promise<string | undefined> {
     const from = await this.#checked();
-    const place = this.#place;
+    const cover = this.#cover;
     const name = nameWithTime(`${crypto.randomUUID().slice(0, 6)}-${this.#target.name}`, Date.now());
     const aside = { parent: this.#originals, name };
     if (this.#fixed !== undefined) await this.#swapEntries(from, { folder: this.#fixed, aside });
-    else if (place === undefined) this.#swap(from, { to: this.#target, aside });
+    else if (cover === undefined) this.#swap(from, { to: this.#target, aside });
     await syncFileSystem(this.#originals.path);
-    if (place !== undefined) {
-      await new PlaceTransitions(this.#mounts).release(
-        place,
+    if (cover !== undefined) {
+      await new CoverTransitions(this.#mounts).release(
+        cover,
         join(await Deno.readLink(from.parent.path), from.name),
       );
     }
@@ -169,22 +169,22 @@ export class PlainCopy implements Disposable {
   async #openTarget(): Promise<void> {
     const { path } = this.destination;
     const mounts = this.#mounts;
-    const place = this.#place = (await this.#store.list()).find((each) =>
-      each.isPlaced && locationOf(each) === path
+    const cover = this.#cover = (await this.#store.list()).find((each) =>
+      each.isTaken && locationOf(each) === path
     );
-    if (place?.successor !== undefined) throw this.#refusal("the agent is completing its release; try again");
-    if (place !== undefined) mounts.block(place);
+    if (cover?.successor !== undefined) throw this.#refusal("the agent is completing its release; try again");
+    if (cover !== undefined) mounts.block(cover);
     const [outer, other] = mountsAt(path);
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
     using root = openRoot("/");
     const parent = this.#held.use(root.openOrCreate(dirname(path)));
     const name = basename(path);
     this.#target = { parent, name };
-    if (place?.isMountPoint) {
-      using _lock = await this.#store.lock(place.id);
-      this.#fixed = this.#held.use(mounts.openBelow(place));
-      mounts.thaw(place, this.#fixed);
-    } else if (place === undefined && outer.path === path) {
+    if (cover?.isMountPoint) {
+      using _lock = await this.#store.lock(cover.id);
+      this.#fixed = this.#held.use(mounts.openBelow(cover));
+      mounts.thaw(cover, this.#fixed);
+    } else if (cover === undefined && outer.path === path) {
       this.#fixed = this.#held.use(parent.openOrCreate(name));
     }
   }
@@ -216,9 +216,9 @@ export class PlainCopy implements Disposable {
   }
 
   async #seal(): Promise<void> {
-    if (this.#place === undefined) return;
-    this.#held.use(await this.#store.lock(this.#place.id));
-    await this.#mounts.seal(this.#place);
+    if (this.#cover === undefined) return;
+    this.#held.use(await this.#store.lock(this.#cover.id));
+    await this.#mounts.seal(this.#cover);
   }
 
   /** Returns the entry of the draft that will take the path. Throws unless it is a file or a folder, as the path is. */
@@ -228,7 +228,7 @@ export class PlainCopy implements Disposable {
     const target = this.#target;
     const parent = this.#held.use(this.#draft.open(dirname(path)));
     const info = await parent.stat(name);
-    const isFolder = this.#place !== undefined ||
+    const isFolder = this.#cover !== undefined ||
       (await target.parent.stat(target.name) ?? info)?.isDirectory;
     if (isFolder ? info?.isDirectory : info?.isFile) return { parent, name };
     throw this.#refusal(`the volume ${this.destination.volume} has no such ${isFolder ? "folder" : "file"}`);

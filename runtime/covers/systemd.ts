@@ -1,4 +1,4 @@
-/** Keeps the jobs of a machine with systemd from seeing the bare folders of places, at its boot and its shutdown. */
+/** Keeps the jobs of a machine with systemd from seeing the bare folders of covers, at its boot and its shutdown. */
 
 import { readdir } from "node:fs/promises";
 import { sleep } from "../lib/async.ts";
@@ -7,11 +7,11 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
-import { blockPlaces } from "./transitions.ts";
-import { locationOf, PlaceStore } from "./place_store.ts";
+import { blockCovers } from "./transitions.ts";
+import { CoverStore, locationOf } from "./cover_store.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;
-/** Time for which the boot waits for a file system with a place, seconds. */
+/** Time for which the boot waits for a file system with a cover, seconds. */
 const MOUNT_WAIT_SECONDS = 120;
 /** Time between SIGTERM and SIGKILL, as with systemd, and the interval of looking for the processes; milliseconds. */
 const [GRACE_MS, POLL_MS] = [90_000, 200];
@@ -29,15 +29,15 @@ interface DueMount {
 }
 
 /**
- * Sets up the failing mounts. For places on file systems that are still due, it lets systemd repeat that after those: `again` has the
+ * Sets up the failing mounts. For covers on file systems that are still due, it lets systemd repeat that after those: `again` has the
  * lines of a `[Service]` section for it. Returns a sentence for each problem.
  */
 export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
   const due = await dueMounts();
-  const problems = await blockPlaces(dataDir, { except: due.map(({ path }) => path) });
+  const problems = await blockCovers(dataDir, { except: due.map(({ path }) => path) });
   const paths = [
     await output("realpath", ["--canonicalize-missing", dataDir]),
-    ...(await new PlaceStore(dataDir).list()).map(locationOf),
+    ...(await new CoverStore(dataDir).list()).map(locationOf),
   ];
   for (const mount of due.filter(({ path }) => paths.some((each) => isWithin(each, path)))) {
     await runAfter(mount, again).catch((error) => problems.push(reasonOf(error)));
@@ -45,9 +45,9 @@ export async function blockAtBoot(dataDir: string, again: string): Promise<strin
   return problems;
 }
 
-/** Ends the jobs that have outlived cron and its like, if there are places. systemd would do that too, but only after it has unmounted the places. */
+/** Ends the jobs that have outlived cron and its like, if there are covers. systemd would do that too, but only after it has unmounted the covers. */
 export async function endLeftJobs(dataDir: string): Promise<void> {
-  if ((await new PlaceStore(dataDir).list()).length === 0) return;
+  if ((await new CoverStore(dataDir).list()).length === 0) return;
   for (const pid of await leftJobs()) signalProcess(pid, "SIGTERM");
   const endMs = performance.now() + GRACE_MS;
   while (performance.now() < endMs && (await leftJobs()).length > 0) await sleep(POLL_MS);
@@ -55,7 +55,7 @@ export async function endLeftJobs(dataDir: string): Promise<void> {
 }
 
 /**
- * Reports whether systemd mounts the file system of a path only with the network. It takes a place there for a local file system, and
+ * Reports whether systemd mounts the file system of a path only with the network. It takes a cover there for a local file system, and
  * breaks the resulting cycle of its shutdown by skipping the stop of some unit.
  */
 export async function isOnNetwork(path: string): Promise<boolean> {

@@ -4,9 +4,9 @@ import { type ForeignFile } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
-import { hasDiskAt, mountsOfPlace } from "../../../runtime/places/covers.ts";
-import type { PlaceMounts } from "../../../runtime/places/mod.ts";
-import { locationOf, type Place, type PlaceStore } from "../../../runtime/places/place_store.ts";
+import { hasDiskAt, mountsOfCover } from "../../../runtime/covers/layers.ts";
+import type { CoverMounts } from "../../../runtime/covers/mod.ts";
+import { type Cover, type CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -14,14 +14,14 @@ import type { HomeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { presentDirectory } from "../../../runtime/lib/processes.ts";
-import { inspectOriginal } from "../../../runtime/places/inspection.ts";
-import { PlaceTransitions } from "../../../runtime/places/transitions.ts";
+import { inspectOriginal } from "../../../runtime/covers/inspection.ts";
+import { CoverTransitions } from "../../../runtime/covers/transitions.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 
 export interface ReconcilerOptions {
   nodeId: string;
-  store: PlaceStore;
-  mounts: PlaceMounts;
+  store: CoverStore;
+  mounts: CoverMounts;
   allowlist: Pick<Allowlist, "allowsDockerMounts">;
   volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "sharers">;
   homes: Pick<HomeRecords, "of">;
@@ -34,12 +34,12 @@ export interface ReconcilerOptions {
   signal: AbortSignal;
 }
 
-/** Makes the mounts of one place at a time agree with where its volume is. */
+/** Makes the mounts of one cover at a time agree with where its volume is. */
 export class Reconciler {
-  /** Volumes of the places that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
+  /** Volumes of the covers that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
-  /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their places. */
+  /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their covers. */
   readonly #originals = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
@@ -49,7 +49,7 @@ export class Reconciler {
     this.#options = options;
   }
 
-  /** Keeps the places of these volumes from being covered, until disposal. */
+  /** Keeps the covers of these volumes from being covered, until disposal. */
   ban(names: readonly string[]): Disposable {
     const ban = { names };
     this.#bans.add(ban);
@@ -57,39 +57,39 @@ export class Reconciler {
     return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
   }
 
-  /** Takes the next steps for a place, unless root's command is changing it. Throws why it cannot be live on this node. */
+  /** Takes the next steps for a cover, unless root's command is changing it. Throws why it cannot be live on this node. */
   async reconcile(id: string): Promise<void> {
     const { store, mounts, apps } = this.#options;
     using lock = await store.tryLock(id);
-    const transitions = new PlaceTransitions(mounts);
-    let place = lock && await transitions.recover(id);
-    if (place === undefined) return;
+    const transitions = new CoverTransitions(mounts);
+    let cover = lock && await transitions.recover(id);
+    if (cover === undefined) return;
     // An agent that was started by hand could run no program once its working directory has gone.
-    if (isWithin(presentDirectory() ?? "/", locationOf(place))) Deno.chdir("/");
-    if (!place.isPlaced) {
-      if (!place.isAsked && !apps.servesWith(place.application, place)) return;
-      place = await transitions.take(place);
+    if (isWithin(presentDirectory() ?? "/", locationOf(cover))) Deno.chdir("/");
+    if (!cover.isTaken) {
+      if (!cover.isAsked && !apps.servesWith(cover.application, cover)) return;
+      cover = await transitions.take(cover);
     }
     if (
-      place.isMountPoint && place.lateChanges === undefined && hasDiskAt(locationOf(place)) &&
+      cover.isMountPoint && cover.lateChanges === undefined && hasDiskAt(locationOf(cover)) &&
       !this.#originals.has(id)
     ) {
-      this.#originals.set(id, mounts.openBelow(place));
-      place = await mounts.freeze(place, this.#originals.get(id)!);
+      this.#originals.set(id, mounts.openBelow(cover));
+      cover = await mounts.freeze(cover, this.#originals.get(id)!);
     }
-    const volume = await this.#heldVolume(place);
+    const volume = await this.#heldVolume(cover);
     const source = volume &&
       join(await Deno.realPath(mounts.volumes.path(volume.name)), "data");
     const table = readMountTable();
-    const { failing, cover } = mountsOfPlace(place, table);
-    if (failing === undefined) mounts.block(place);
-    else if (failing.path !== locationOf(place)) place = await store.put({ ...place, movedTo: failing.path });
-    if (cover && source && isCurrent(cover, { source, table })) {
-      return mounts.setUnbindable(cover, this.#barsDocker);
+    const { failing, live } = mountsOfCover(cover, table);
+    if (failing === undefined) mounts.block(cover);
+    else if (failing.path !== locationOf(cover)) cover = await store.put({ ...cover, movedTo: failing.path });
+    if (live && source && isCurrent(live, { source, table })) {
+      return mounts.setUnbindable(live, this.#barsDocker);
     }
-    if (cover !== undefined) mounts.uncover(place);
+    if (live !== undefined) mounts.uncover(cover);
     this.leased.delete(id);
-    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(place, volume);
+    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(cover, volume);
   }
 
   /** See {@linkcode inspectOriginal}. */
@@ -98,29 +98,29 @@ export class Reconciler {
     if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOriginal(id);
   }
 
-  /** Lets the file system below a place be unmounted. No inspection may be running. */
+  /** Lets the file system below a cover be unmounted. No inspection may be running. */
   closeOriginal(id: string): void {
     this.#originals.get(id)?.[Symbol.dispose]();
     this.#originals.delete(id);
   }
 
-  async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {
+  async #show(cover: Cover, { name, isMirrored }: StoredVolume): Promise<void> {
     const { mounts, volumes, signal } = this.#options;
     const banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
     }
-    this.leased.set(place.id, name);
+    this.leased.set(cover.id, name);
     await volumes.requireLease(name, signal);
-    using files = await mounts.openFiles(place);
+    using files = await mounts.openFiles(cover);
     if (banCount !== this.#banCount || this.#isBusy(name)) return;
-    mounts.cover(place, files);
-    mounts.setUnbindable(mountsOfPlace(place).cover!, this.#barsDocker);
+    mounts.cover(cover, files);
+    mounts.setUnbindable(mountsOfCover(cover).live!, this.#barsDocker);
   }
 
-  /** Returns the volume of a place if this node is its home, and has its current copy. */
-  async #heldVolume({ application, volume: name }: Place): Promise<StoredVolume | undefined> {
+  /** Returns the volume of a cover if this node is its home, and has its current copy. */
+  async #heldVolume({ application, volume: name }: Cover): Promise<StoredVolume | undefined> {
     const { nodeId, homes, volumes: { store, copies } } = this.#options;
     const volume = await store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;
@@ -144,12 +144,12 @@ export class Reconciler {
   }
 }
 
-/** Reports whether a cover still shows the folder at `source`, which a restore may have replaced. Touches no file. */
+/** Reports whether a live mount still shows the folder at `source`, which a restore may have replaced. Touches no file. */
 function isCurrent(
-  cover: HostMount,
+  live: HostMount,
   { source, table }: { source: string; table: readonly HostMount[] },
 ): boolean {
   const [{ device, root, path, options: [access] }] = mountsAt(source, table);
-  return cover.device === device && cover.root === join(root, relative(path, source)) &&
-    cover.options[0] === access;
+  return live.device === device && live.root === join(root, relative(path, source)) &&
+    live.options[0] === access;
 }

@@ -1,6 +1,6 @@
-import type { AppHome, HomeFolderState } from "../../proto/gen/hypercore/v1/home_pb.ts";
+import type { AppHome, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 
-/** Returns what `apps` and `check` say about a folder in place: where its files are, and its original. */
+/** Returns what `apps` and `check` say about a covered folder: where its files are, and its original. */
 export function homeFolderText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
   const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;

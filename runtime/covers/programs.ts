@@ -5,7 +5,7 @@ import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { isHidden, parseMountTable } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
-import { coversIn } from "./covers.ts";
+import { liveMountsIn } from "./layers.ts";
 
 /** Prints the link in /proc, and its target, of each working directory and each file that is open for writing. Such a link is writable. */
 const LIST_HANDLES = /* sh */ String.raw`printf '%s\n' /proc/[0-9]*/fd /proc/[0-9]*/cwd | xargs sh -c '
@@ -20,7 +20,7 @@ export async function programsIn(folder: string, { isWriting = false } = {}): Pr
   return await describe(found.map(({ pid }) => pid));
 }
 
-/** Returns the relative paths of the working directories in a folder, also of those that were entered through a cover that has gone. */
+/** Returns the relative paths of the working directories in a folder, also of those that were entered through a live mount that has gone. */
 export async function enteredDirectories(folder: ForeignFile): Promise<string[]> {
   const root = await Deno.readLink(folder.path);
   const paths: string[] = [];
@@ -32,10 +32,10 @@ export async function enteredDirectories(folder: ForeignFile): Promise<string[]>
 }
 
 /**
- * Returns the programs that can still write to `files` after the cover of a place was made read-only and detached. Other mount namespaces
- * have their own copies of it, and the watchdog detaches a cover that is writable. Without `files`, only those copies count.
+ * Returns the programs that can still write to `files` after the live mount of a cover was made read-only and detached. Other mount namespaces
+ * have their own copies of it, and the watchdog detaches a live mount that is writable. Without `files`, only those copies count.
  */
-export async function remainingWriters(placeId: string, files: ForeignFile | undefined): Promise<string[]> {
+export async function remainingWriters(coverId: string, files: ForeignFile | undefined): Promise<string[]> {
   const own = await namespaceOf("self");
   const seen = new Set([own]);
   const pids: string[] = [];
@@ -44,7 +44,7 @@ export async function remainingWriters(placeId: string, files: ForeignFile | und
     if (seen.has(namespace)) continue;
     seen.add(namespace);
     const table = parseMountTable(await readOf(pid, "mountinfo"));
-    const covers = coversIn(table, placeId).filter((cover) => !isHidden(cover, table));
+    const covers = liveMountsIn(table, coverId).filter((live) => !isHidden(live, table));
     if (covers.some(({ options }) => options.includes("rw"))) pids.push(pid);
   }
   if (files === undefined) return await describe(pids);

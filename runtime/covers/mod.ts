@@ -1,8 +1,8 @@
 /**
  * Covered folders: a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder, a mount on
- * which every access fails, and, while this node has the volume, the cover with the live files. {@linkcode PlaceMounts} changes them,
- * place_store.ts has root's consent, transitions.ts exchanges them with a plain folder, and plain_copy.ts fills that.
- * agent/storage/places decides when to cover.
+ * which every access fails, and, while this node has the volume, the live mount with the live files. {@linkcode CoverMounts} changes them,
+ * cover_store.ts has root's consent, transitions.ts exchanges them with a plain folder, and plain_copy.ts fills that.
+ * agent/storage/covers decides when to cover.
  */
 
 import { existsSync, readdirSync } from "node:fs";
@@ -14,110 +14,110 @@ import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
 import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
 import { ORIGINALS } from "../volumes/names.ts";
-import { coversIn, coversOf, hasDiskAt, mountsOfPlace, openMount } from "./covers.ts";
-import { PlaceCalls } from "./place_calls.ts";
-import { locationOf, type Place, type PlacedFolder, PlaceStore } from "./place_store.ts";
+import { coversOf, hasDiskAt, liveMountsIn, mountsOfCover, openMount } from "./layers.ts";
+import { CoverCalls } from "./cover_calls.ts";
+import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
 import { programsIn, remainingWriters } from "./programs.ts";
 import { UNMAPPED_ID } from "../userns/id_ranges.ts";
 
 /** How long the programs of the machine may take to close their files. */
 const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
-/** The mounts of this machine's places. No method follows a symbolic link, in the path or in the volume. */
-export class PlaceMounts {
-  readonly calls = new PlaceCalls();
+/** The mounts of this machine's covers. No method follows a symbolic link, in the path or in the volume. */
+export class CoverMounts {
+  readonly calls = new CoverCalls();
   readonly volumes: VolumeStore;
-  readonly store: PlaceStore;
+  readonly store: CoverStore;
 
   constructor(dataDir: string) {
-    this.store = new PlaceStore(dataDir);
+    this.store = new CoverStore(dataDir);
     this.volumes = new VolumeStore(`${dataDir}/${VOLUMES_DIR}`);
   }
 
   /**
-   * Sets up the failing mount of a place that was taken, unless its path leads there. Throws `precondition` without its bare folder: a new
+   * Sets up the failing mount of a cover that was taken, unless its path leads there. Throws `precondition` without its bare folder: a new
    * one would be hidden by a disk that is mounted later.
    */
-  block(place: Place): void {
-    if (mountsOfPlace(place).failing !== undefined) return;
-    const { id, application, isMountPoint } = place;
-    const path = locationOf(place);
+  block(cover: Cover): void {
+    if (mountsOfCover(cover).failing !== undefined) return;
+    const { id, application, isMountPoint } = cover;
+    const path = locationOf(cover);
     if (!existsSync(path)) {
-      throw refusal(place, "it is missing; mount its disk, or else create it as an empty folder");
+      throw refusal(cover, "it is missing; mount its disk, or else create it as an empty folder");
     }
     using parent = openWithoutLinks(dirname(path));
     using bare = parent.open(basename(path));
     if (!isMountPoint && (hasDiskAt(path) || !isBare(bare))) {
-      throw refusal(place, "the path leads to other files; unmount them, or move them away");
+      throw refusal(cover, "the path leads to other files; unmount them, or move them away");
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
-    // The cover then comes and goes in the namespaces of services too.
+    // The live mount then comes and goes in the namespaces of services too.
     using failing = parent.open(basename(path));
     this.calls.setPropagation(failing, "shared");
   }
 
-  /** Opens the file system below a place that is a mount point. The path fails until it is covered again. */
-  openBelow(place: Place): ForeignFile {
-    this.unblock(place);
+  /** Opens the file system below a cover that is a mount point. The path fails until it is covered again. */
+  openBelow(cover: Cover): ForeignFile {
+    this.unblock(cover);
     try {
-      return openWithoutLinks(locationOf(place));
+      return openWithoutLinks(locationOf(cover));
     } finally {
-      this.block(place);
+      this.block(cover);
     }
   }
 
   /** Makes the result of {@linkcode openBelow} read-only, since the root of a file system cannot be deleted under a shell. Stores that. */
-  async freeze(place: Place, below: ForeignFile): Promise<Place> {
+  async freeze(cover: Cover, below: ForeignFile): Promise<Cover> {
     const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
-    if (mount?.path !== locationOf(place) || mount.options[0] !== "rw") return place;
-    const frozen = await this.store.put({ ...place, isFrozen: true });
+    if (mount?.path !== locationOf(cover) || mount.options[0] !== "rw") return cover;
+    const frozen = await this.store.put({ ...cover, isFrozen: true });
     this.calls.makeReadOnly(below);
     return frozen;
   }
 
   /** Undoes {@linkcode freeze}. */
-  thaw(place: Place, below: ForeignFile): void {
-    if (place.isFrozen && hasDiskAt(locationOf(place))) this.calls.makeWritable(below);
+  thaw(cover: Cover, below: ForeignFile): void {
+    if (cover.isFrozen && hasDiskAt(locationOf(cover))) this.calls.makeWritable(below);
   }
 
-  /** Removes all mounts of a place. The caller replaces the bare folder at once. */
-  unblock(place: Place): void {
-    this.uncover(place);
-    for (let failing; (failing = mountsOfPlace(place).failing);) this.#detach(failing);
+  /** Removes all mounts of a cover. The caller replaces the bare folder at once. */
+  unblock(cover: Cover): void {
+    this.uncover(cover);
+    for (let failing; (failing = mountsOfCover(cover).failing);) this.#detach(failing);
   }
 
-  /** Opens the files of a place in its volume. Throws if they are missing, or their image is not mounted. */
-  async openFiles(place: PlacedFolder): Promise<ForeignFile> {
-    const { volume } = place;
+  /** Opens the files of a cover in its volume. Throws if they are missing, or their image is not mounted. */
+  async openFiles(cover: VolumeAtPath): Promise<ForeignFile> {
+    const { volume } = cover;
     const isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
     const outer = opened.use(openRoot(this.volumes.path(volume)));
     const files = opened.use(openRoot(this.volumes.dataPath(volume)));
     if (isImage && mountId(files.fd) === mountId(outer.fd)) {
-      throw new AbsentFiles(place, "its volume is not mounted");
+      throw new AbsentFiles(cover, "its volume is not mounted");
     }
     return files.open(".");
   }
 
   /** Mounts the result of {@linkcode openFiles} over the failing mount. */
-  cover(place: Place, files: ForeignFile): void {
-    this.block(place);
-    using failing = openMount(mountsOfPlace(place).failing!);
+  cover(cover: Cover, files: ForeignFile): void {
+    this.block(cover);
+    using failing = openMount(mountsOfCover(cover).failing!);
     this.calls.bind(files, failing);
   }
 
-  /** Forbids or allows bind mounts of a cover, and of the folders in it. */
-  setUnbindable(cover: HostMount, isUnbindable: boolean): void {
-    if (cover.isUnbindable === isUnbindable) return;
-    using opened = openMount(cover);
+  /** Forbids or allows bind mounts of a live mount, and of the folders in it. */
+  setUnbindable(live: HostMount, isUnbindable: boolean): void {
+    if (live.isUnbindable === isUnbindable) return;
+    using opened = openMount(live);
     this.calls.setPropagation(opened, isUnbindable ? "unbindable" : "private");
   }
 
   /** Lets the path fail. Files that are open stay usable; without such, a shell in the folder can no longer write. */
-  uncover(place: Place): void {
-    for (let cover; (cover = coversOf(place).at(0));) {
-      using opened = openMount(cover);
+  uncover(cover: Cover): void {
+    for (let live; (live = coversOf(cover).at(0));) {
+      using opened = openMount(live);
       this.calls.makeReadOnly(opened);
       this.calls.detach(opened);
     }
@@ -127,23 +127,23 @@ export class PlaceMounts {
    * Lets the path fail, and makes sure that no program of the machine can write to its files any more, as the last pass of a copy needs.
    * Throws `precondition` with the programs that keep files open for writing.
    */
-  async seal(place: Place, stopContainers?: () => Promise<void> | undefined): Promise<void> {
+  async seal(cover: Cover, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
-      for (const cover of coversOf(place)) {
-        using opened = openMount(cover);
+      for (const live of coversOf(cover)) {
+        using opened = openMount(live);
         if (!this.calls.makeReadOnly(opened)) {
-          throw busy(place, await programsIn(cover.path, { isWriting: true }));
+          throw busy(cover, await programsIn(live.path, { isWriting: true }));
         }
       }
-      this.uncover(place);
+      this.uncover(cover);
       await stopContainers?.();
-      using files = await this.openFiles(place).catch(ignoreAbsentFiles);
-      const writers = await remainingWriters(place.id, files);
+      using files = await this.openFiles(cover).catch(ignoreAbsentFiles);
+      const writers = await remainingWriters(cover.id, files);
       // These covers are hidden by later mounts.
-      for (const { path } of coversIn(readMountTable(), place.id)) {
+      for (const { path } of liveMountsIn(readMountTable(), cover.id)) {
         writers.push(...await programsIn(path, { isWriting: true }));
       }
-      if (writers.length > 0) throw busy(place, writers);
+      if (writers.length > 0) throw busy(cover, writers);
     }, CLOSING);
   }
 
@@ -198,10 +198,10 @@ function closeToWorkloads({ path }: ForeignFile): boolean {
   return false;
 }
 
-/** Error for a place whose files this node certainly does not have at their path in the volume. */
+/** Error for a cover whose files this node certainly does not have at their path in the volume. */
 class AbsentFiles extends RuntimeError {
-  constructor(place: PlacedFolder, reason: string) {
-    super("precondition", refusal(place, reason).message);
+  constructor(cover: VolumeAtPath, reason: string) {
+    super("precondition", refusal(cover, reason).message);
   }
 }
 
@@ -212,16 +212,16 @@ function ignoreAbsentFiles(error: unknown): undefined {
 }
 
 /** Returns why a path cannot be covered. */
-export function refusal({ path }: PlacedFolder, reason: string): RuntimeError {
+export function refusal({ path }: VolumeAtPath, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot show the live files at "${path}": ${reason}`);
 }
 
-function busy(place: Place, programs: readonly string[]): RuntimeError {
+function busy(cover: Cover, programs: readonly string[]): RuntimeError {
   const who = programs.join(", ") || "a program of the machine";
   return new RuntimeError(
     "precondition",
     `Cannot take the files away from "${
-      locationOf(place)
+      locationOf(cover)
     }": what ${who} still writes there would be lost; end that, and try again`,
   );
 }

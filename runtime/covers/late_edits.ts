@@ -1,4 +1,4 @@
-/** Brings into a volume what programs of the machine have changed in a folder between its last copy and its cover. */
+/** Brings into a volume what programs of the machine have changed in a folder between its last copy and its live mount. */
 
 import { Buffer } from "node:buffer";
 import type { ForeignFile } from "../files/foreign_trees.ts";

@@ -4,17 +4,17 @@
  */
 
 import { dirname, join, resolve } from "node:path";
-import { placeMounts } from "../../runtime/volumes/mount_table.ts";
+import { mountedCovers } from "../../runtime/volumes/mount_table.ts";
 import { isLink } from "./local_files.ts";
-import type { FolderInPlace } from "./types.ts";
+import type { CoveredFolder } from "./types.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
 
 /** Returns the folders of all applications. Any user can tell them by the failing mounts below their volumes. */
-export function foldersInPlace(): FolderInPlace[] {
+export function coveredFolders(): CoveredFolder[] {
   if (Deno.build.os !== "linux") return [];
-  return placeMounts().map(({ path, application }) => ({ path, application }));
+  return mountedCovers().map(({ path, application }) => ({ path, application }));
 }
 
 /**
