@@ -46,6 +46,7 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
   commands,
   memory: idleMemory,
   spawn: withEarlierBuild(spawnsOfBoth),
+  "earlier-rollouts": withEarlierBuild((owned, earlier) => rollouts(owned, { earlier })),
   "earlier-node": withEarlierBuild(portsOfBoth),
   "earlier-vxlan": withEarlierBuild((owned, bundle) => tunnelsOfBoth(owned, { tunnel: "vxlan", bundle })),
   "earlier-wireguard": withEarlierBuild((owned, bundle) =>

@@ -23,12 +23,15 @@ interface System {
   down(): Promise<number>;
 }
 
-/** Compares `deploy` and `remove` with `docker compose up --detach --wait` and `down`, each on one node that has the image. */
+/** Compares `deploy` and `remove` with `docker compose up --detach --wait` and `down`, each on one node that has the image; or with the bundle of an `earlier` build. */
 export async function rollouts(
   owned: AsyncDisposableStack,
-  { isOnlyTwenty = false } = {},
+  { isOnlyTwenty, earlier }: { isOnlyTwenty?: boolean; earlier?: string } = {},
 ): Promise<Comparison[]> {
-  const systems = await startSystems(owned);
+  const systems = [
+    await startHypercore(owned, earlier && Deno.env.get("HYPERCORE_BUNDLE")),
+    await (earlier ? startHypercore(owned, earlier) : startCompose(owned)),
+  ];
   /** Returns a comparison for each duration that `run` returns. Only the first one runs it, and the others take their samples from that. */
   const rows = (
     targets: Record<string, number>,
@@ -40,7 +43,8 @@ export async function rollouts(
         let turn = 0;
         return async () => (results[i][turn++] ??= await run(system))[at];
       });
-      return { title: `${title}, s`, isTime: true, own, peers: [{ name: "Docker Compose", load, target }] };
+      const peer = earlier ? { name: "earlier build", target: 1.1 } : { name: "Docker Compose", target };
+      return { title: `${title}, s`, isTime: true, own, peers: [{ ...peer, load }] };
     });
   };
   const twenty = Object.fromEntries(Array.from({ length: 20 }, (_, n) => [
@@ -65,36 +69,56 @@ export async function rollouts(
   ];
 }
 
-async function startSystems(owned: AsyncDisposableStack): Promise<System[]> {
-  const { agents: [agent], lan } = owned.use(await LiveCluster.start(1, { spareHosts: 2 }));
-  const docker = owned.use(await TestDocker.start(lan.hosts[1]));
-  const image = await busyboxImage({ layers: [{ "etc/serve.sh": { content: SERVE } }] });
-  for (const each of [agent, docker]) await each.load(image, IMAGE_NAME);
-  const file = `${agent.dir}/compose.json`, project = ["--file", file, "--project-name", "bench"];
-  const commands = [
-    { up: () => agent.ok("deploy", ...project), down: () => agent.ok("remove", "bench") },
-    {
-      up: () => docker.ok("compose", ...project, "up", "--detach", "--wait"),
-      down: () => docker.ok("compose", ...project, "down"),
-    },
-  ];
-  return commands.map(({ up, down }, host) => ({
+async function startHypercore(owned: AsyncDisposableStack, bundle?: string): Promise<System> {
+  const { agents: [agent], lan } = owned.use(await LiveCluster.start(1, { spareHosts: 1, bundle }));
+  await agent.load(pageImage(), IMAGE_NAME);
+  const run = async (...args: string[]) => {
+    const { code, err } = await agent.cli(args, { bundle });
+    if (code !== 0) throw new Error(`hypercore ${args[0]} ended with ${code}: ${err}`);
+  };
+  const file = `${agent.dir}/compose.json`;
+  return systemOf({
+    lan,
+    file,
+    up: () => run("deploy", "--file", file, "--project-name", "bench"),
+    down: () => run("remove", "bench"),
+  });
+}
+
+async function startCompose(owned: AsyncDisposableStack): Promise<System> {
+  const lan = owned.use(await TestLan.create(2));
+  const docker = owned.use(await TestDocker.start(lan.hosts[0]));
+  await docker.load(pageImage(), IMAGE_NAME);
+  const file = `${docker.dir}/compose.json`;
+  const run = (...args: string[]) => docker.ok("compose", "--file", file, "--project-name", "bench", ...args);
+  return systemOf({ lan, file, up: () => run("up", "--detach", "--wait"), down: () => run("down") });
+}
+
+function pageImage() {
+  return busyboxImage({ layers: [{ "etc/serve.sh": { content: SERVE } }] });
+}
+
+/** The system runs on the first host, and its visitor on the second. */
+function systemOf(
+  { lan, file, up, down }: { lan: TestLan; file: string; up(): Promise<unknown>; down(): Promise<unknown> },
+): System {
+  return {
     async up(services, version = "1") {
       await Deno.writeTextFile(file, JSON.stringify({ services }));
       const seconds = await timed(up);
       const request = {
         program: "curl",
-        args: ["--silent", `http://${TestLan.address(host)}:${PORT}`],
+        args: ["--silent", `http://${TestLan.address(0)}:${PORT}`],
         timeoutMs: 10_000,
       };
       await until(
         `version ${version} answers`,
-        async () => (await lan.hosts[2].runCommand(request)).stdout === `${version}\n`,
+        async () => (await lan.hosts[1].runCommand(request)).stdout === `${version}\n`,
       );
       return seconds;
     },
     down: () => timed(down),
-  }));
+  };
 }
 
 /** Returns three services, of which each depends on the one before. The last one has the version. */
