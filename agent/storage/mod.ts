@@ -244,7 +244,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     locks,
     backups,
     coveredFolders: () => apps.coveredFolders(),
-    sources: new NodeSources({ allowlist: new Allowlist(config), dataDir: config.dataDir }),
+    sources: new NodeSources({ dataDir: config.dataDir }),
   }));
   // The state of a workload tells whether its volumes were restored.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));

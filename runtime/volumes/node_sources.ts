@@ -1,19 +1,17 @@
-import type { AllowedPath } from "../allowlist.ts";
 import { openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
 import { DISK_ENTRIES, isWithin } from "./names.ts";
-import { follow, resolveSources } from "./node_paths.ts";
+import { follow } from "./node_paths.ts";
 import { mountsAt } from "./mount_table.ts";
 
 export interface NodeSourcesOptions {
-  allowlist: { paths(application?: string): AllowedPath[] };
   /** The agent's data directory, which is never read. */
   dataDir: string;
 }
 
-/** Reads the folders of the node that become volumes. It reads only what a container could mount read-only. */
+/** Reads the folders of the node that become volumes. Only root may choose them. */
 export class NodeSources {
   readonly #options: NodeSourcesOptions;
 
@@ -21,15 +19,12 @@ export class NodeSources {
     this.#options = options;
   }
 
-  /**
-   * Returns the copy of a folder that the node allows to all workloads or to `application`. Throws `precondition` for any other, and if
-   * its path has a symbolic link, which may have appeared since the user agreed.
-   */
+  /** Returns the copy of a folder. Throws `precondition` if its path has a symbolic link, which may have appeared since the user agreed. */
   async copy(
-    { path, application }: { path: string; application?: string },
+    { path }: { path: string },
     options: Pick<LiveCopyOptions, "target" | "onProgress">,
   ): Promise<StagedCopy> {
-    await this.#check(path, application);
+    await this.#check(path);
     using opening = new DisposableStack();
     const opened = opening.use(openWithoutLinks(path));
     const omitted = mountsAt(path)[0].path === path ? DISK_ENTRIES : [];
@@ -48,10 +43,8 @@ export class NodeSources {
     };
   }
 
-  async #check(path: string, application: string | undefined): Promise<void> {
-    const allowed = this.#options.allowlist.paths(application);
-    await resolveSources([{ source: path, isReadOnly: true }], allowed);
-    const real = (await follow(path, allowed)).path;
+  async #check(path: string): Promise<void> {
+    const real = (await follow(path, [])).path;
     if (real !== path) throw refusal(path, `it leads to "${real}" now; deploy again`);
     const dataDir = await Deno.realPath(this.#options.dataDir);
     if (isWithin(path, dataDir) || isWithin(dataDir, path)) throw refusal(path, "it has files of the agent");

@@ -16,8 +16,7 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
   Deno.chmodSync(`${srv}/site`, 0o750);
   Deno.symlinkSync(`${dir}/secret`, `${srv}/site/link`);
   stack.use(Deno.listen({ transport: "unix", path: `${srv}/site/socket` }));
-  const allowlist = { paths: () => [{ path: srv, access: "ro" as const }] };
-  const sources = new NodeSources({ allowlist, dataDir: `${srv}/agent` });
+  const sources = new NodeSources({ dataDir: `${srv}/agent` });
   const target = await Deno.makeTempDir({ dir });
 
   await t.step("with its mode, its links and its last changes", async () => {
@@ -31,9 +30,9 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
     assert.equal(Deno.statSync(target).mode! & 0o777, 0o750);
     assert.equal(Deno.readLinkSync(`${target}/link`), `${dir}/secret`);
   });
-  await t.step("neither a link nor .. leads out of what is allowed, nor into the agent's files", async () => {
-    for (const path of [`${dir}/secret`, `${dir}/absent`, `${srv}/../secret`, `${srv}/site/link`]) {
-      await assert.rejects(sources.copy({ path }, { target }), /does not allow|is a symbolic link/);
+  await t.step("neither a link nor .. is followed, and the agent's files are not read", async () => {
+    for (const path of [`${dir}/absent`, `${srv}/../secret`, `${srv}/site/link`]) {
+      await assert.rejects(sources.copy({ path }, { target }), /no such folder|it leads to/);
     }
     for (const path of [srv, `${srv}/agent`]) {
       await assert.rejects(sources.copy({ path }, { target }), /it has files of the agent/);

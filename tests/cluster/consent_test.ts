@@ -3,7 +3,6 @@ import { rmSync } from "node:fs";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -83,12 +82,6 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     await assert.rejects(cluster.spawn(request), /does not allow it/);
     await assert.rejects(cluster.spawn({ ...request, replica: claim }), /only applications have replicas/);
     await assert.rejects(cluster.spawn({ ...request, job: claim }), /only AppService.Run/);
-    await assert.rejects(
-      Array.fromAsync(
-        clientOf(node, NodeFolderService).precopy({ path, application: "blog", volume: "blog.rows" }),
-      ),
-      /does not allow it/,
-    );
     await cli(`up ${shop}`, { world: remote });
   });
 

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { startNodes } from "./nodes.ts";
+import { clientOf, startNodes } from "./nodes.ts";
 
 const ROOT = "the-token-in-the-data-dir";
 
@@ -119,6 +121,40 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("node disallow app:other:~");
   });
 
+  await step("no token copies a folder, not even one that root has mounted before", async () => {
+    const folders = clientOf(node, NodeFolderService);
+    const options = { headers: { authorization: `Bearer ${admin.token}` } };
+    const request = { path: `${dir}/shop/private`, volume: "mine" };
+    await assert.rejects(Array.fromAsync(folders.precopy(request, options)), /only root/);
+    await assert.rejects(folders.catchUp(request, options), /only root/);
+  });
+
+  await step("root adopts no service that a token has left, also after a job", async () => {
+    const mail = { folder: "mail" };
+    const planted = application("mail", { type: "bind", source: "~/mail", target: "/a", readOnly: true });
+    const services = [{ ...planted.services[0], name: "spy", isDisabled: true }];
+    write("mail", {});
+    await cli("up -d", mail);
+    await call("AppService/Deploy", {
+      ...operator,
+      application: { ...planted, services },
+      services: ["spy"],
+    });
+    await cli("run -d -v ~/mail/dump:/dump web", mail);
+    write("mail", data);
+    await refused("deploy web", /spy:\/a mounts more/, mail);
+    await cli("up -d", mail);
+  });
+
+  await step("a missing env_file counts as read, also after an up with another Compose file", async () => {
+    const mail = { folder: "mail" };
+    write("mail", { ...data, env_file: [{ path: "data/local.env", required: false }] });
+    await cli("up -d", mail);
+    Deno.writeTextFileSync(`${dir}/mail/tools.yaml`, "services: {tool: {image: 'tool:1', scale: 0}}");
+    await cli("--project-directory ~/mail -f tools.yaml up -d", mail);
+    assert.match(await call("AppService/GetFolders", { ...admin, application: "mail" }), /data\/local\.env/);
+  });
+
   await step("writing to a plain path is a host privilege, until root lifts that", async () => {
     for (
       const line of ["exec -T shop/web true", "cp shop/web:/data ~/copy", "update shop/web --image web:2"]
@@ -170,6 +206,22 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     for (const line of [`export ${name}`, `restore ${name}`]) {
       await refused(`volume ${line}`, /role admin/, { ...here, ...operator });
     }
+    Deno.mkdirSync(`${node.dataDir}/volumes/${name}/data`, { recursive: true });
+    Deno.writeTextFileSync(`${node.dataDir}/volumes/${name}/data/.env`, "PIN=1234");
+    const digest = createHash("sha256").update("PIN=0000").digest("hex").slice(0, 32);
+    const template = {
+      imageRef: "web:1",
+      mounts: [{ type: "volume", source: name, subpath: ".env", target: "/a" }],
+      files: [{ record: `content/guess/${digest}`, target: "/a" }],
+    };
+    const guess = {
+      name: "guess",
+      services: [{ name: "web", template }],
+      contents: [{ digest, data: btoa("PIN=0000") }],
+      sources: { localMounts: [{ service: "web", target: "/a", path: "a" }] },
+    };
+    // The refusal must not tell that the guess is wrong.
+    assert.match(await call("AppService/Deploy", { ...operator, application: guess }), /mounts more/);
     assert.match(await call("VolumeService/SetAside", { ...operator, name }), /role admin/);
     assert.match(
       await call("BackupService/Restore", { ...admin, volume: "any", newName: name }),

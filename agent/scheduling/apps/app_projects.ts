@@ -17,7 +17,7 @@ import { MAX_PROJECT_BYTES } from "./core/limits.ts";
 /** Maximum size of a project with its sent files, bytes. Only one that names the same content many times reaches it. */
 const MAX_ANSWER_BYTES = 16 << 20;
 /** The flags that select a project. Each has a value. */
-const PROJECT_FLAGS = ["-f", "--env-file", "--profile"];
+const PROJECT_FLAGS = ["-f", "--project-directory", "--env-file", "--profile"];
 
 type Store = Pick<AppStore, "content">;
 

@@ -1,8 +1,8 @@
-import type { ServiceImpl } from "@connectrpc/connect";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { slotHolder } from "../../rpc/principal.ts";
+import { isRoot, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import { FolderCopies, type FolderCopiesOptions } from "./folder_copies.ts";
 
@@ -12,6 +12,7 @@ export function nodeFolders(options: FolderCopiesOptions): ServiceImpl<typeof No
   const copies = new FolderCopies(options);
   return {
     async *precopy(request, context) {
+      requireRoot(context);
       const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
       // Not in this generator, which is not read to its end if the client dies.
       const run = async () => {
@@ -25,13 +26,21 @@ export function nodeFolders(options: FolderCopiesOptions): ServiceImpl<typeof No
       yield {};
       await running;
     },
-    async catchUp({ volume, isLast }, { signal }) {
+    async catchUp({ volume, isLast }, context) {
+      requireRoot(context);
+      const { signal } = context;
       await copies.continue(volume, { step: isLast ? "finish" : "catchUp", signal }).catch((error) => {
         throw copyError({ volume }, error);
       });
       return {};
     },
   };
+}
+
+/** Throws `denied` for a token, which could otherwise read any folder through its copy. */
+function requireRoot(context: HandlerContext): void {
+  if (isRoot(principalOf(context))) return;
+  throw new RuntimeError("denied", "Cannot copy a folder: only root on the node can do that, and no token");
 }
 
 function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {

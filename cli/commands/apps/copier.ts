@@ -1,4 +1,4 @@
-import { packFiles, privateView, subjectOf } from "../../../agent/node/root_access.ts";
+import { packFiles, privateView } from "../../../agent/node/root_access.ts";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -11,7 +11,7 @@ import type { Interrupt } from "../../interrupt.ts";
 import { formatBytes, formatLines, printable } from "../../output/mod.ts";
 import { importVolume } from "../volumes/volume.ts";
 import type { CopiedFolder, Deployment } from "./deployment.ts";
-import { isRootOnNode, rootAccess } from "./mounts/root.ts";
+import { isRootOnNode } from "./mounts/root.ts";
 import { copiesOf, protectionOf } from "./protection.ts";
 import type { Room } from "./room.ts";
 
@@ -121,12 +121,11 @@ export class Copier implements Disposable {
   }
 
   async #precopy({ label, path, volume, sizeBytes, settings }: Transfer): Promise<void> {
-    const { project: { application }, interrupt, api, action, io } = this.#deployment;
+    const { interrupt, api, action, io } = this.#deployment;
     await io.err(formatLines([`copying ${label} (${formatBytes(sizeBytes)})`]));
-    await using _allowed = await this.#allowReading(path);
     const ending = this.#held.adopt(new AbortController(), (each) => each.abort());
     const stream = api.client(NodeFolderService).precopy(
-      { application: application.name, path, volume, sizeBytes: BigInt(sizeBytes), ...settings },
+      { path, volume, sizeBytes: BigInt(sizeBytes), ...settings },
       { signal: AbortSignal.any([ending.signal, interrupt.signal]), timeoutMs: 0 },
     )[Symbol.asyncIterator]();
     await stream.next().catch(api.failure(action, interrupt));
@@ -150,15 +149,6 @@ export class Copier implements Disposable {
       );
     });
     return this.#held.use(view).path;
-  }
-
-  /** Lets the agent of this machine open a folder, until the disposal. */
-  async #allowReading(path: string): Promise<AsyncDisposable | undefined> {
-    const root = rootAccess(this.#deployment)!;
-    const entry = await root.missingEntry({ source: path, readOnly: true });
-    // Any other is the target of a link that has appeared since the question.
-    if (entry === undefined || subjectOf(entry) !== path) return undefined;
-    return { [Symbol.asyncDispose]: await root.allow([entry]) };
   }
 }
 

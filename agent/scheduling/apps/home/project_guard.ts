@@ -87,19 +87,24 @@ export class ProjectGuard {
     }
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
+    // The command may not have read the files of the services that it leaves alone.
+    const earlier = services.every(({ name }) => isChosen(name)) ? [] : folders.home?.readPaths ?? [];
+    const readPaths = [...new Set([...earlier, ...from?.readPaths ?? []])].sort();
     const next = {
       ...folders,
       rootMounts,
       wantsCopies,
-      home: from?.folder ? { ...from, node: nodeName, nodeId } : undefined,
+      home: from?.folder ? { ...from, node: nodeName, nodeId, readPaths } : undefined,
       hadRealPaths: folders.hadRealPaths || (from !== undefined && rootMounts.length > 0),
       trustsTokens: trustsTokens ?? folders.trustsTokens,
     };
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // Until now, a token could leave a service there that waits for the folder.
-    const unchecked = folders.hadRealPaths ? [] : services.filter(({ name }) => !isChosen(name));
+    // Until now, a token could leave a service there that waits for the folder. One without replicas also outlasts root's job or failed rollout.
+    const isUnknown = ({ name, isDisabled }: Service) =>
+      !folders.hadRealPaths || (isDisabled && folders.rootMounts.every(({ service }) => service !== name));
+    const unchecked = services.filter((each) => !isChosen(each.name) && isUnknown(each));
     checkMounts(unchecked, {
       ...this.#options,
       folders: { ...result, rootMounts: folders.rootMounts },

@@ -2,6 +2,7 @@
 
 import { FilledFileService } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { inspectSeededFile } from "../../../../runtime/volumes/fill.ts";
+import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
 import type { PeerNetwork } from "../../../cluster/peer/network.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import { notFound } from "../../../storage/volumes/volume_service.ts";
@@ -93,11 +94,13 @@ async function inspectFile(
   });
 }
 
-/** See `FilledFileService.Inspect`. Throws `not-found` unless this node has mounted the volume. */
+/** See `FilledFileService.Inspect`. Throws `not-found` unless this node has mounted the volume, and `denied` for a covered folder. */
 export async function inspectOwnFile(
   { volume, path }: FilledFile,
   manager: FilledFilesOptions["manager"],
 ): Promise<{ isWritten: boolean; digests: string[] }> {
+  // Any token can name such a file in a deployment, and test its guesses by the answer.
+  if (isOfCoveredFolder(volume)) throw refusal(`compare "${path}"`, "denied", "it is in a covered folder");
   const root = (await manager.volumes()).find(({ name }) => name === volume)?.path;
   if (root === undefined) throw notFound(volume);
   return await inspectSeededFile(root, path);

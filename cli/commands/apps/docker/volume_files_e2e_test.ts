@@ -16,8 +16,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     const ranges = "anna:100000:65536\ndockremap:231072:65536\n";
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
     using view = await privateView({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
-    const allowlist = { paths: () => [{ path: view.path, access: "ro" as const }] };
-    const sources = new NodeSources({ allowlist, dataDir: dir });
+    const sources = new NodeSources({ dataDir: dir });
     using copy = await sources.copy(view, { target: root });
     await copy.begin(signal);
     await copy.catchUp(signal);

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSKOAQoOUHJlY29weVJlcXVlc3QSDAoEcGF0aBgBIAEoCRITCgthcHBsaWNhdGlvbhgCIAEoCRIOCgZ2b2x1bWUYBCABKAkSEgoKc2l6ZV9ieXRlcxgFIAEoBBIOCgZjb3BpZXMYBiABKA0SEgoKbWluX2NvcGllcxgHIAEoDRIRCglzbmFwc2hvdHMYCCABKAgiNQoSQ2F0Y2hVcENvcHlSZXF1ZXN0Eg4KBnZvbHVtZRgCIAEoCRIPCgdpc19sYXN0GAMgASgIIhQKEkZvbGRlckNvcHlSZXNwb25zZTKvAQoRTm9kZUZvbGRlclNlcnZpY2USSwoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2UwARJNCgdDYXRjaFVwEiAuaHlwZXJjb3JlLnYxLkNhdGNoVXBDb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSJ5Cg5QcmVjb3B5UmVxdWVzdBIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgEIAEoCRISCgpzaXplX2J5dGVzGAUgASgEEg4KBmNvcGllcxgGIAEoDRISCgptaW5fY29waWVzGAcgASgNEhEKCXNuYXBzaG90cxgIIAEoCCI1ChJDYXRjaFVwQ29weVJlcXVlc3QSDgoGdm9sdW1lGAIgASgJEg8KB2lzX2xhc3QYAyABKAgiFAoSRm9sZGVyQ29weVJlc3BvbnNlMq8BChFOb2RlRm9sZGVyU2VydmljZRJLCgdQcmVjb3B5EhwuaHlwZXJjb3JlLnYxLlByZWNvcHlSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZvbGRlckNvcHlSZXNwb25zZTABEk0KB0NhdGNoVXASIC5oeXBlcmNvcmUudjEuQ2F0Y2hVcENvcHlSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZvbGRlckNvcHlSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.PrecopyRequest
@@ -22,13 +22,6 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
    * @generated from field: string path = 1;
    */
   path: string;
-
-  /**
-   * The application whose allowed paths count, besides those of all workloads.
-   *
-   * @generated from field: string application = 2;
-   */
-  application: string;
 
   /**
    * @generated from field: string volume = 4;
@@ -105,8 +98,8 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_node_folder, 2);
 
 /**
- * Copies folders of the called node into new volumes of it; see docs/explanations/compose.md. The node reads only what it allows the
- * application to read. Implemented in agent/storage/volumes/node_folder_service.ts.
+ * Copies folders of the called node into new volumes of it; see docs/explanations/compose.md. Only root on that node may call it.
+ * Implemented in agent/storage/volumes/node_folder_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService
  */
