@@ -363,6 +363,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.AppFolders.updated_images": "For the services whose images Update has changed since they were last deployed.",
   "hypercore.v1.AppFolders.copy_id": "Id of the latest BeginCopy, until it is completed or canceled.",
   "hypercore.v1.AppFolders.outdated": "Ids of the volumes of MarkOutdated, by their names.",
+  "hypercore.v1.KeptBackup": "The DeployRequest.backup of a removed application. Its next deployment inherits that while one of these volumes exists.",
   "hypercore.v1.FolderVolume": "A covered folder: a volume that is mounted at the path from which it was filled. None lies within another.",
   "hypercore.v1.FolderVolume.path": "Absolute, without symbolic links.",
   "hypercore.v1.FolderVolume.node": "Name of the node from which the volume was filled.",

@@ -5,11 +5,12 @@ import { create, toBinary } from "@bufbuild/protobuf";
 import { OFFSITE_SETTINGS } from "../../agent/storage/backups/backup_records.ts";
 import { releaseCovers } from "../../agent/storage/covers/whole_node.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { OffsiteSettingsSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { CoverStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
 import { startMountingNodes } from "./habits/mounting_nodes.ts";
-import { untilRecordsAgree } from "./nodes.ts";
+import { clientOf, untilRecordsAgree } from "./nodes.ts";
 
 const HEALTH = 'healthcheck: { test: [CMD, "true"], start_interval: 100ms }';
 const COMPOSE = `name: blog
@@ -165,5 +166,19 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     ]);
     await cli("up -d", { node: n2, at: "fourth" });
     assert.equal(found.at(-1), "2");
+  });
+
+  await step("--backup lasts as long as the volumes, or until it is turned off", async () => {
+    const interval = async (application: string) =>
+      (await clientOf(n1, AppService).getProtection({ application })).backup?.everySeconds;
+    assert.equal(await interval("blog"), 3_600);
+    for (const line of ["up -d --backup off", "down"]) await cli(line, { node: n2, at: "fourth" });
+    assert.equal(await interval("blog"), undefined);
+    write(
+      `${dir}/queue/compose.yaml`,
+      `services: { web: { image: "queue:1", ${HEALTH}, volumes: [/jobs] } }`,
+    );
+    for (const line of ["up -d --backup every=1h", "down -v"]) await cli(line, { at: "queue" });
+    assert.equal(await interval("queue"), undefined);
   });
 });

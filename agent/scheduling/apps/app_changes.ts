@@ -9,6 +9,7 @@ import {
   type Content,
   type GetFoldersResponse,
   GetFoldersResponseSchema,
+  KeptBackupSchema,
   type Merge,
   type Plan,
   PlanSchema,
@@ -95,7 +96,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
-  appVolumes: Pick<AppVolumes, "of">;
+  appVolumes: Pick<AppVolumes, "of" | "used">;
   folders: Pick<FolderRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
   dataGuard: Pick<DataGuard, "check">;
@@ -260,7 +261,7 @@ export class AppChanges {
         project: selection.project ?? application.project ?? "",
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
-        backup,
+        backup: backup ?? this.#rememberedBackup(name, baseOf(current)),
         copies: copies || remembered,
         cause: [merge === undefined ? "deploy" : "up", ...only].join(" "),
         policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
@@ -335,8 +336,24 @@ export class AppChanges {
     const volumes = [...undeclared.volumes, ...covered.map(({ mount }) => mount!.source)];
     return {
       copies: new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
-      backup: before?.backup,
+      backup: this.#rememberedBackup(name, before),
     };
+  }
+
+  /** Returns the `--backup` that a deployment without that flag has after the revision `before`, or else after a removal. */
+  #rememberedBackup(name: string, before: AppRevision | undefined): BackupPolicy | undefined {
+    return before ? before.backup : new AppFolders(this.#options).ofNodes(name).keptBackup?.policy;
+  }
+
+  /** Returns the record that outlives an application. */
+  #foldersAfterRemoval(name: string, action: string) {
+    const { store, appVolumes } = this.#options;
+    const folders = new AppFolders(this.#options).of(name);
+    const { isRemoving, revision } = store.record(name)!;
+    if (isRemoving || store.revision(name, revision) === undefined) return folders;
+    const policy = baseOf(this.#current(name, action))!.backup;
+    const volumeIds = appVolumes.used(name).map(({ id }) => id);
+    return { ...folders, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };
   }
 
   /**
@@ -562,7 +579,7 @@ export class AppChanges {
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
       await store.putHostnames(name, this.#inheritedNames(name));
-      await store.putFolders(name, new AppFolders(this.#options).of(name));
+      await store.putFolders(name, this.#foldersAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {
         throw refusal(action, "already-exists", "clients can have reached it");
       }

@@ -67,14 +67,22 @@ export class AppFolders {
     return { ...stored, origins: kept, mounts };
   }
 
-  /** Returns the stored record without the covered folders whose volumes were removed. */
+  /** Returns the stored record without the covered folders and backup settings whose volumes were removed. */
   ofNodes(application: string): Folders {
     const { store, volumeRecords } = this.#options;
     const record = store.folders(application);
     const outdated = Object.entries(record.outdated).filter(([name, id]) =>
       volumeRecords.holders(name).some((each) => each.id === id)
     );
-    const stored = { ...record, outdated: Object.fromEntries(outdated) };
+    const keepsBackup = record.keptBackup !== undefined &&
+      volumeRecords.holders().some(({ id, name }) =>
+        record.keptBackup!.volumeIds.includes(id) && record.outdated[name] !== id
+      );
+    const stored = {
+      ...record,
+      outdated: Object.fromEntries(outdated),
+      keptBackup: keepsBackup ? record.keptBackup : undefined,
+    };
     if (stored.volumes.length === 0) return stored;
     const used = volumesOf(store.releases(application));
     const volumes = stored.volumes.filter(({ volume }) =>
