@@ -3,24 +3,32 @@ import { printable } from "./mod.ts";
 
 /** Formats what a removal has done with volumes: one line for each, with the command that deletes a kept one. */
 export function volumesText(volumes: readonly VolumeOutcome[]): string {
-  return volumes.map((volume) => {
-    const { name, node, deleted, reason } = volume;
-    const line = deleted
-      ? `deleted volume ${name} on ${node}`
-      : `kept volume ${name} on ${node}${reason && ` (${reason})`}; to delete it: ${
-        removeCommand(volume, volumes)
-      }`;
-    return `${printable(line, 1_000)}\n`;
-  }).join("");
+  return volumes.map((volume) => `${printable(lineOf(volume, volumes), 1_000)}\n`).join("");
 }
 
 /** Converts the same for `--json`. */
 export function volumesJson(volumes: readonly VolumeOutcome[]) {
   return volumes.map((volume) => {
-    const { name, node, deleted, reason } = volume;
-    const command = deleted ? undefined : removeCommand(volume, volumes);
-    return { name, node, deleted, reason: reason || undefined, removeCommand: command };
+    const { name, node, deleted, reason, coveredFolder } = volume;
+    const command = deleted || coveredFolder ? undefined : removeCommand(volume, volumes);
+    return {
+      name,
+      node,
+      deleted,
+      reason: reason || undefined,
+      coveredFolder: coveredFolder || undefined,
+      removeCommand: command,
+    };
   });
+}
+
+function lineOf(volume: VolumeOutcome, all: readonly VolumeOutcome[]): string {
+  const { name, node, deleted, reason, coveredFolder } = volume;
+  if (deleted) return `deleted volume ${name} on ${node}`;
+  if (coveredFolder) return `kept the covered folder ${coveredFolder} with its files`;
+  return `kept volume ${name} on ${node}${reason && ` (${reason})`}; to delete it: ${
+    removeCommand(volume, all)
+  }`;
 }
 
 function removeCommand({ name, node }: VolumeOutcome, all: readonly VolumeOutcome[]): string {

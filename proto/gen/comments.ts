@@ -184,6 +184,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.VolumeOutcome": "Whether the removal of a workload or application has deleted a volume or kept it.",
   "cluster.services.api.VolumeOutcome.node": "Name of its node.",
   "cluster.services.api.VolumeOutcome.reason": "Why it was kept although the deletion of volumes was requested.",
+  "cluster.services.api.VolumeOutcome.covered_folder": "The folder that it covers, if any. It cannot be deleted while that has files.",
   "cluster.services.api.WorkloadState.status": "\"starting\", \"running\", \"sleeping\" (until the next request), \"backing-off\", \"stopped\" (until it is started),\n\"stopping\" (it is being removed), \"completed\" (exit code 0) or \"failed\" (no\nfurther restarts).",
   "cluster.services.api.WorkloadState.generation": "Number of this start of the workload in the cluster, from 1.",
   "cluster.services.api.WorkloadState.started_at_ms": "Time of the latest start; zero before the first.",

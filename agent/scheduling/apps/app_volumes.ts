@@ -20,6 +20,8 @@ export interface AppVolumesOptions {
 export interface AppVolume extends VolumeHolder {
   /** Why `remove --volumes` keeps it; undefined if it is deleted. */
   keptFor: string | undefined;
+  /** The path that it covers at its home, if any. */
+  coveredFolder: string | undefined;
 }
 
 /** A volume that an application uses now. */
@@ -69,9 +71,14 @@ export class AppVolumes {
       return reasonByName(application, name) ??
         (isUsed(name) ? this.#otherUser(application, name) : UNUSED);
     };
+    const covered = volumeRecords.homes.all().flatMap(({ folders }) => folders);
     return () =>
       volumeRecords.holders().filter(({ name }) => known.has(name) || hasPrefix(application, name))
-        .map((holder) => ({ ...holder, keptFor: reasonOf(holder.name) }));
+        .map((holder) => ({
+          ...holder,
+          keptFor: reasonOf(holder.name),
+          coveredFolder: covered.find(({ volume }) => volume === holder.name)?.path,
+        }));
   }
 
   /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */

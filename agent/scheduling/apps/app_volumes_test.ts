@@ -25,7 +25,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
     },
     volumeRecords: {
       holders: () => holders,
-      homes: { ofVolumes() {} },
+      homes: { all: () => [], ofVolumes() {} },
     },
     view: { withVolume() {} },
   }));

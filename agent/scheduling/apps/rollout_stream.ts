@@ -236,11 +236,12 @@ export async function* followRemoval(
     signal.throwIfAborted();
   }
   const left = new Set(volumes().map(({ name, nodeId }) => `${name}@${nodeId}`));
-  const outcomes = [...seen].map(([key, { name, nodeName, keptFor }]) => ({
+  const outcomes = [...seen].map(([key, { name, nodeName, keptFor, coveredFolder }]) => ({
     name,
     node: nodeName,
     deleted: !left.has(key) || (removesVolumes && keptFor === undefined),
     reason: removesVolumes ? keptFor : undefined,
+    coveredFolder,
   }));
   const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, volumes: outcomes });
   yield { event: { case: "outcome", value: outcome } };

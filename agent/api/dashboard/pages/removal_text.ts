@@ -3,12 +3,14 @@ import type { VolumeOutcome } from "../../../../proto/gen/cluster/services/api/c
 /** Returns the message that an application was removed, with its deleted and its kept volumes. */
 export function removalText(name: string, volumes: readonly VolumeOutcome[]): string {
   const list = (isDeleted: boolean) =>
-    volumes.filter(({ deleted }) => deleted === isDeleted)
+    volumes.filter(({ deleted, coveredFolder }) => deleted === isDeleted && !coveredFolder)
       .map(({ name, node, reason }) => `${name} on ${node}${reason && ` (${reason})`}`).join(", ");
   const [deleted, kept] = [list(true), list(false)];
+  const covered = volumes.flatMap(({ coveredFolder }) => coveredFolder || []).join(", ");
   return [
     `${name} was removed`,
     deleted && `Deleted volumes: ${deleted}`,
     kept && `Kept volumes, which "hypercore volume remove NAME" deletes: ${kept}`,
+    covered && `Kept covered folders: ${covered}`,
   ].filter((part) => part !== "").join(". ");
 }
