@@ -100,7 +100,8 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     );
     await cli("down blog");
     write(`${dir}/second/data/rows`, "2");
-    await cli("up -d", { node: n2, at: "second" });
+    assert.match(await cli("up -d --yes", { node: n2, at: "second", code: 1 }), /may be older than n1:/);
+    await cli("up -d --mount-data web:/data=switch", { node: n2, at: "second" });
     assert.deepEqual([found, holders()], [["1", "2"], "n2"]);
   });
 

@@ -179,7 +179,10 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
       assert.equal(await orders(fresh), "1 2 3");
       assert.match(await typed(fresh, "hypercore checkout notes /srv/notes"), /missing: \/srv\/notes\/data/);
       await assert.rejects(typed(fresh, "cd /srv/notes; hypercore up -d --yes"), /data lacks the files/);
-      await typed(fresh, "cd /srv/notes; mkdir data; echo saved >data/note; hypercore up -d");
+      await typed(
+        fresh,
+        "cd /srv/notes; mkdir data; echo saved >data/note; hypercore up -d --mount-data app:/var/lib/postgresql/data=switch",
+      );
     },
   );
 

@@ -187,7 +187,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
 
   for (const project of PROJECTS) {
     await next(`a checkout makes another machine the home of ${project}`, async () => {
-      assert.doesNotMatch(await heir.run(`hypercore checkout ${project}`), /missing/);
+      assert.doesNotMatch(await heir.run(`hypercore checkout ${project} ${project}`), /missing/);
       await heir.run(`cd ${project}; hypercore up --no-build --yes`);
     });
   }

@@ -1,4 +1,4 @@
-/** Keeps the first deployment after a `checkout` from starting a service on an empty folder, while its files are elsewhere. */
+/** Keeps the first deployment after a `checkout` from starting a service on an empty or outdated folder, while its files are elsewhere. */
 
 import { existsSync, statSync } from "node:fs";
 import { mountName } from "../../../../agent/spec/mount_sources.ts";
@@ -10,24 +10,27 @@ import type { Deployment } from "../deployment.ts";
 /** What a clone has of a folder with data. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore", "lost+found"];
 
-/** Returns which bind mounts lack the files that they had at the former home, with the ways out; undefined if none does. */
+/** Returns which bind mounts may lack the files that they had at the former home, with the ways out; undefined if none does. */
 export function leftFilesProblem(
-  { project, known: { folders, node }, options }: Pick<Deployment, "project" | "known" | "options">,
+  { project, known: { folders, node, shared }, options }: Pick<Deployment, "project" | "known" | "options">,
 ): string | undefined {
   const switched = (options.mountData ?? []).filter(({ keeps }) => !keeps).map(mountName);
+  const covered = [...folders?.volumes ?? [], ...shared.filter((each) => each.node === node)];
   const lacking = (folders?.rootMounts ?? []).flatMap(({ service, mount: former, leftAt }) => {
     const name = mountName({ service, target: former!.target });
     const mount = project.application.services.find((each) => each.name === service)?.template?.mounts
       .find(({ type, target }) => type === "bind" && target === former!.target);
     if (leftAt === "" || mount === undefined || switched.includes(name)) return [];
     const path = realPath(mount.source);
-    const isLive = leftAt === `${node}:${path}` || folders!.volumes.some((each) => isWithin(path, each.path));
-    return isLive || !lacksFiles(mount) ? [] : { name, text: `${path} lacks the files of ${leftAt}` };
+    if (leftAt === `${node}:${path}` || covered.some((each) => isWithin(path, each.path))) return [];
+    if (lacksFiles(mount)) return { name, text: `${path} lacks the files of ${leftAt}` };
+    // Nothing here tells a fresh copy from what an earlier home or a clone has left.
+    return mount.readOnly ? [] : { name, text: `${path} may be older than ${leftAt}` };
   });
   if (lacking.length === 0) return undefined;
   const flags = lacking.map(({ name }) => `--mount-data ${name}=switch`).join(" ");
   return `${[...new Set(lacking.map(({ text }) => text))].join(", and ")}; ` +
-    `copy them after "hypercore down", or start without them with ${flags}`;
+    `copy the files that you need after "hypercore down", and then start on what is here with ${flags}`;
 }
 
 /** Reports whether the source of a bind mount is missing, or is a writable folder without data. */
