@@ -92,7 +92,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         },
         ...fake.apps,
       });
-      router.service(HistoryService, { listIncidents: () => ({}) });
+      router.service(HistoryService, { listIncidents: () => ({}), listEvents: () => ({}) });
       router.service(LossService, { check: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});
     },

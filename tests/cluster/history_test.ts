@@ -120,7 +120,7 @@ Deno.test("every node has the incidents and events, also a new one after their n
   await step(t, "a node that joins after a shutdown reports all that", async () => {
     await until(
       "the kill is known",
-      async () => (await cli(other, "events", "--since", "1h")).includes("oom-killed"),
+      async () => (await cli(other, "events", "--since", "1h", "--until", "0s")).includes("oom-killed"),
     );
     await home.running.shutDown();
     const { failure, response } = await ended(other, "shop", "node-shutdown");
@@ -137,7 +137,7 @@ Deno.test("every node has the incidents and events, also a new one after their n
       assert.match(await cli(n3, ...args), story);
     }
     const events = await until("the events have arrived", async () => {
-      const text = await cli(n3, "events", "--since", "7d", "shop");
+      const text = await cli(n3, "events", "--since", "7d", "--until", "0s", "shop");
       return text.includes("shutting down") ? text : "";
     });
     assert.match(

@@ -20,7 +20,6 @@ type EventsOptions = ClientOptions & {
   json?: true;
   since?: number;
   until?: number;
-  follow?: true;
   allApps?: true;
 };
 
@@ -33,11 +32,11 @@ interface Reading {
 }
 
 /**
- * Runs `hypercore events [ID…]`. Prints all cluster events, or only those about the given workloads and applications: new ones until it
- * is interrupted, or with `--since` or `--until` past ones. With `--json`, prints one object per line.
+ * Runs `hypercore events [ID…]`. Prints all cluster events, or only those about the given workloads and applications: from now or
+ * `--since` on, until `--until` or an interrupt. With `--json`, prints one object per line.
  */
 export async function events(words: readonly string[], options: EventsOptions, io: Io): Promise<number> {
-  const { since, until, follow } = options;
+  const { since, until } = options;
   if (since !== undefined && until !== undefined && until < since) {
     throw new UsageError("--until is before --since; a duration such as 1h means that long ago");
   }
@@ -46,8 +45,7 @@ export async function events(words: readonly string[], options: EventsOptions, i
     : await resolveNames(words, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const reading = { given, options, api, names: new WorkloadNames(api), io };
-  const follows = until === undefined ? since === undefined || follow : until > Date.now();
-  if (follows) await followEvents(reading);
+  if (until === undefined || until > Date.now()) await followEvents(reading);
   else await print(await readPast(reading), reading);
   return exitCode.ok;
 }

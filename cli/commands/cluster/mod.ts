@@ -85,12 +85,11 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(
       parsed(
         "--since <time>",
-        "show past events since a time, or for a duration such as 7d, and end",
+        "first show past events since a time, or for a duration such as 7d",
         parseMoment,
       ),
     )
-    .addOption(parsed("--until <time>", "only events until a time, or until a duration ago", parseMoment))
-    .option("-f, --follow", "with --since: then follow new events")
+    .addOption(parsed("--until <time>", "end at a time, or a duration ago; 0s is now", parseMoment))
     .addOption(jsonOption())
     .action(async (ids, options) => {
       const { events } = await import("./events.ts");

@@ -55,4 +55,8 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
   diverges: true,
 }, {
   text: "`run` starts missing dependencies, but neither updates nor repeats any",
+}, {
+  text: "A missing image of a service with `build` is built, without first trying to pull its `image`",
+}, {
+  text: "`volumes_from` shares no path that only an image declares, and warns of that",
 }];

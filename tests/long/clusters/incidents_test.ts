@@ -123,7 +123,10 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     for (const agent of others) {
       await cluster.until(
         `${agent.name} has the event of the failed update`,
-        async () => /revision 2 of application "shop" failed/.test(await agent.ok("events", "--since", "1h")),
+        async () =>
+          /revision 2 of application "shop" failed/.test(
+            await agent.ok("events", "--since", "1h", "--until", "0s"),
+          ),
       );
     }
     at.updated = Date.now();
@@ -146,7 +149,8 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
 
   const check = async (agent: LiveAgent) => {
     const incidents: Incident[] = JSON.parse(await agent.ok("apps", "shop", "--json")).incidents;
-    const text = await agent.ok("apps", "shop"), events = await agent.ok("events", "--since", "1h", "shop");
+    const text = await agent.ok("apps", "shop"),
+      events = await agent.ok("events", "--since", "1h", "--until", "0s", "shop");
     const night = incidents.map((each) => ({
       ...each,
       startMs: Date.parse(each.startedAt),
@@ -227,7 +231,9 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
       "it has caught up",
       async () =>
         /stopped answering/.test(await victim.ok("apps", "shop")) &&
-        /no heartbeats|member {2}failed/.test(await victim.ok("events", "--since", "1h", "shop")),
+        /no heartbeats|member {2}failed/.test(
+          await victim.ok("events", "--since", "1h", "--until", "0s", "shop"),
+        ),
     );
     const { text, events } = await check(victim);
     console.log(`${text}\n${events}`);
@@ -246,7 +252,9 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     await cluster.until(
       "one container is left",
       async () =>
-        /runs on node[^]* stopped {2}shop\/web\.1/.test(await victim.ok("events", "--since", "1h", "shop")),
+        /runs on node[^]* stopped {2}shop\/web\.1/.test(
+          await victim.ok("events", "--since", "1h", "--until", "0s", "shop"),
+        ),
     );
     const bystander = agents.find((agent) => agent.shimPids(id).length === 0)!;
     await cluster.until(

@@ -225,7 +225,7 @@ async function noticeOf(
   dead: LiveAgent,
   { agent, beganMs }: { agent: LiveAgent; beganMs: number },
 ): Promise<number> {
-  const events = await agent.ok("events", "--since", "1h");
+  const events = await agent.ok("events", "--since", "1h", "--until", "0s");
   const reports = events.matchAll(new RegExp(`^(\\S+) {2}${dead.name} .*(failed|no heartbeats)$`, "gm"));
   return reports.map(([, time]) => Date.parse(time)).find((atMs) => atMs > beganMs) ?? assert.fail(events);
 }
