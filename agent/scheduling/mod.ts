@@ -251,6 +251,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     apps,
     local: placement.local,
     mover: moves.mover,
+    takeovers,
     note,
     log,
   }));

@@ -11,24 +11,22 @@ import { isOfGroup, type ServiceGroup } from "../../spec/service_groups.ts";
 import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { Home } from "../../storage/volumes/home_records.ts";
-import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import { afterFailedMove, awaitedBy, observed, waitMs, type Whereabouts } from "./core/failback.ts";
+import { type IdleTakeoverOptions, takeIdleVolumes } from "./idle_takeovers.ts";
 
 /** Interval at which the home looks for its volumes, milliseconds. */
 const POLL_MS = 1_000;
 /** Maximum length of the reason for a failed move in the home's record. */
 const MAX_REASON_LENGTH = 512;
 
-export interface FailbackOptions {
-  nodeId: string;
+export interface FailbackOptions extends IdleTakeoverOptions {
   /** The wait after a first failure, milliseconds. */
   afterMs: number;
-  core: Pick<ClusterCore, "reads" | "unreachable">;
+  core: Pick<ClusterCore, "reads" | "replicas" | "unreachable">;
   local: Pick<LocalNode, "isCordoned">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
   apps: { groupWith(application: string, volume: string): ServiceGroup | undefined };
   log: Log;
 }
@@ -54,14 +52,20 @@ export class Failback implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** By {@linkcode keyOf}. */
   readonly #returns = new Map<string, Return>();
-  #running: Promise<void> | undefined;
+  #running: Promise<unknown> | undefined;
 
   constructor(options: FailbackOptions) {
     this.#options = options;
   }
 
   start(): void {
-    this.#running = this.#run();
+    this.#running = Promise.all([
+      this.#repeat(() => this.#reviewAll(), "cannot record a failback"),
+      this.#repeat(
+        () => takeIdleVolumes(this.#options, this.#closing.signal),
+        "cannot take over volumes for a new home",
+      ),
+    ]);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -70,12 +74,12 @@ export class Failback implements AsyncDisposable {
     await Promise.all(this.#returns.values().map(({ move }) => move));
   }
 
-  async #run(): Promise<void> {
+  async #repeat(work: () => Promise<void>, warning: string): Promise<void> {
     const { log } = this.#options;
     let logged: string | undefined;
     while (await nextTick(POLL_MS, this.#closing.signal)) {
-      const reason = await this.#reviewAll().then(() => undefined, reasonOf);
-      if (reason !== undefined && reason !== logged) log.warn("cannot record a failback", { reason });
+      const reason = await work().then(() => undefined, reasonOf);
+      if (reason !== undefined && reason !== logged) log.warn(warning, { reason });
       logged = reason;
     }
   }

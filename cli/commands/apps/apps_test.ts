@@ -219,6 +219,6 @@ Deno.test("events of an application are those of its replicas and rollouts", asy
   };
   assert.deepEqual(await seen("shop"), ["d1", "w1", 'revision 2 of application "shop" failed']);
   assert.deepEqual(await seen("shop/db", "x1"), ["d1", "x1"]);
-  assert.deepEqual(await seen("--since", "1970-01-01T00:00:00Z", "x1"), ["x1"]);
+  assert.deepEqual(await seen("--since", "1970-01-01T00:00:00Z"), await seen());
   assert.match(`${await seen("blog")}`, /Cannot follow the events of "blog": there is no such workload/);
 });

@@ -7,7 +7,7 @@ import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";
 import { shuffled } from "./os/random.ts";
 import { record } from "./timeline.ts";
-import type { World } from "./world.ts";
+import type { Roles, World } from "./world.ts";
 
 const { failbackMs } = TEST_CONFIG;
 /** Longest waits of a client for a move, and for a failover; milliseconds. */
@@ -87,6 +87,11 @@ export const OF_HOMES = {
       assert.match((await holder.run("check shop")).out, /no longer its home.*checkout shop/);
     },
   },
+  "the home of a stopped database dies, and a mirror becomes the home": idleHomeDies("stop", "mirror"),
+  "the home of a removed database dies, and the third machine becomes the home": idleHomeDies(
+    "down",
+    "third",
+  ),
   "a machine dies during the failback": {
     maxWaitMs: 2 * FAILOVER_MS,
     async story(world, { holder }) {
@@ -102,8 +107,36 @@ export const OF_HOMES = {
   },
 } satisfies Record<string, Fault>;
 
-/** Does what the agent does after root's consent, for the time of the round. */
+/** No service fails over, so only the new home makes a mirror take over. */
+function idleHomeDies(command: string, role: keyof Roles): Fault {
+  return {
+    maxWaitMs: Infinity,
+    maxStarts: 2,
+    async story(world, { holder, [role]: heir }) {
+      // It then has the present Compose file.
+      assert(await world.deploy(heir), "the update fails");
+      await makeHome(world, holder);
+      assert(await world.operate(holder, `${command} shop`), "the database does not stop");
+      world.isStopped = true;
+      await world.pass(MOVE_MS);
+      holder.powerOff();
+      await world.pass(FAILOVER_MS);
+      await publishHome(world, heir);
+      await world.pass(FAILOVER_MS);
+      assert(await world.operate(heir, "up --yes"), "up at the new home fails");
+      world.isStopped = false;
+      await world.until("the database runs at its new home", () => world.database.primary === heir);
+    },
+  };
+}
+
 async function makeHome(world: World, machine: Machine): Promise<void> {
+  await publishHome(world, machine);
+  await untilHome(world, machine);
+}
+
+/** Does what the agent does after root's consent, for the time of the round. */
+async function publishHome(world: World, machine: Machine): Promise<void> {
   record(machine.name, "* becomes the home");
   const folders = [{ path: "/srv/pg", volume: VOLUME }];
   await machine.withHomes((homes) =>
@@ -112,7 +145,6 @@ async function makeHome(world: World, machine: Machine): Promise<void> {
   world.afterRound = async () => {
     for (const each of world.machines) await each.withHomes((homes) => homes.withdraw("shop"));
   };
-  await untilHome(world, machine);
 }
 
 async function failOver(world: World, machine: Machine): Promise<void> {

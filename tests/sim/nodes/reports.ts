@@ -49,7 +49,7 @@ export async function watchOutages(world: World): Promise<never> {
     while (database.waitMs < NOTICED_MS) await world.pass(NOTICED_MS - database.waitMs);
     record("client", `has had no answer for ${seconds(database.waitMs)}`);
     // Nothing waits for the answers, because a machine can lose power meanwhile.
-    for (const machine of machines.filter(({ isHealthy }) => isHealthy)) {
+    for (const machine of machines.filter(({ isHealthy }) => isHealthy && !world.isStopped)) {
       void checkOutageIsShown(world, machine);
     }
     while (database.waitMs >= NOTICED_MS) await world.pass(1_000);

@@ -35,6 +35,8 @@ PortProber.prototype.probe = () => Promise.resolve("open");
 export class World {
   readonly machines: Machine[];
   readonly database: Database;
+  /** Whether the operator has stopped the database, which is no outage. */
+  isStopped = false;
   /** What a story leaves to do once its fault has ended. */
   afterRound: (() => Promise<void>) | undefined;
   #version = 0;

@@ -1,0 +1,53 @@
+import { create } from "@bufbuild/protobuf";
+import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
+import { copiesOf, isInSyncOn } from "../../storage/volumes/core/mirroring.ts";
+import type { Home } from "../../storage/volumes/home_records.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+
+/** Statuses of the replicas that neither run nor fail over. */
+const IDLE = ["stopped", "completed", "failed"];
+
+export interface IdleTakeoverOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "replicas" | "unreachable">;
+  volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
+  takeovers: Pick<Takeovers, "failOver">;
+}
+
+/**
+ * Takes over the mirrored volumes for which a new home waits, if their holder is unreachable and has no service whose failover would bring
+ * them. Throws like `Takeovers.failOver`.
+ */
+export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: AbortSignal): Promise<void> {
+  const due = options.volumeRecords.homes.all().flatMap((home) =>
+    home.groups.filter(({ volumes, arrivedAtMs }) =>
+      arrivedAtMs === 0 && successorOf(volumes, { ...options, home }) === options.nodeId
+    )
+  );
+  await allDone(due.map(({ volumes }) => {
+    const mounts = volumes.map((source) => create(MountSchema, { type: "volume", source }));
+    return options.takeovers.failOver({ mounts }, signal);
+  }));
+}
+
+/** Returns the id of the node that is to take over: the home, or else a mirror from which that then fetches the volumes; undefined for none. */
+function successorOf(
+  volumes: readonly string[],
+  { home, core, volumeRecords }: IdleTakeoverOptions & { home: Home },
+): string | undefined {
+  const isLive = (id: string) => core.unreachable([id]).length === 0;
+  const isBusy = (id: string) =>
+    core.replicas(home.application).some(({ nodeId, workload }) =>
+      nodeId === id && !IDLE.includes(workload.status)
+    );
+  const registers = volumeRecords.registers().filter(({ name, holder }) =>
+    holder !== "" && volumes.includes(name)
+  );
+  if (registers.length === 0 || !isLive(home.nodeId)) return undefined;
+  if (registers.some(({ holder }) => isLive(holder) || isBusy(holder))) return undefined;
+  return [home.nodeId, ...copiesOf(registers[0]).map(({ nodeId }) => nodeId)]
+    .find((id) => isLive(id) && registers.every((each) => isInSyncOn(each, id)));
+}
