@@ -77,6 +77,18 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("up -d");
   });
 
+  await step("no token gets the paths of a first deploy that is still building", async () => {
+    const reservation = { application: "early", isReserved: true };
+    assert.match(await call("AppService/ReservePaths", { ...admin, ...reservation }), /only root/);
+    await call("AppService/ReservePaths", { token: ROOT, ...reservation });
+    const early = application("early", { type: "bind", source: "~/early", target: "/app", readOnly: true });
+    assert.match(await call("AppService/Deploy", { ...operator, application: early }), /root has begun/);
+    assert.match(
+      await call("AppService/GetFolders", { token: ROOT, application: "shop" }),
+      /has_?reserved_?paths":true/i,
+    );
+  });
+
   await step("only root at home deploys a project with real paths", async () => {
     write("clone/shop", data);
     for (const line of ["up -d --yes", "run --yes web"]) {

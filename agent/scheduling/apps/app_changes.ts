@@ -2,6 +2,7 @@ import { createHmac, randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type AppFolders as Folders,
   type Application,
   type AppRevision,
   AppRevisionSchema,
@@ -84,7 +85,7 @@ import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
-import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
+import { checkReservation, ProjectGuard, requireRoot } from "./home/project_guard.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 
 /** Length of the key for the names of contents, bytes. */
@@ -420,12 +421,38 @@ export class AppChanges {
 
   /** Makes a folder of this node the home of an application, if that has one. Throws `denied` for a token. */
   async takeHome(name: string, folder: string, options: ChangeOptions): Promise<void> {
-    const { store, locks, nodeId, nodeName: node } = this.#options;
+    const { nodeId, nodeName: node } = this.#options;
     const action = `check out "${name}"`;
-    requireRoot(options.client, action);
-    const lock = await locks.take(name, { action, ...options });
+    await this.#recordForRoot(
+      name,
+      { action, ...options },
+      (folders) => withHome(folders, { node, nodeId, folder }),
+    );
+  }
+
+  /** Implements `AppService.ReservePaths`. */
+  async reservePaths(
+    name: string,
+    { isReserved, ...options }: ChangeOptions & { isReserved: boolean },
+  ): Promise<void> {
+    const action = `deploy "${name}"`;
+    await this.#recordForRoot(
+      name,
+      { action, ...options },
+      (folders) => ({ ...folders, hasReservedPaths: isReserved }),
+    );
+  }
+
+  async #recordForRoot(
+    name: string,
+    options: ChangeOptions & { action: string },
+    next: (folders: Folders) => Folders,
+  ): Promise<void> {
+    const { store, locks, nodeId } = this.#options;
+    requireRoot(options.client, options.action);
+    const lock = await locks.take(name, options);
     try {
-      await store.putFolders(name, withHome(store.folders(name), { node, nodeId, folder }));
+      await store.putFolders(name, next(store.folders(name)));
     } finally {
       await lock.release(nodeId);
     }
@@ -621,6 +648,7 @@ export class AppChanges {
       const asked = next(current);
       const before = current === undefined ? [] : servicesOf(current);
       const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
+      checkReservation(services, { ...options, folders: guarded });
       const moved = {
         ...guarded,
         updatedImages: updatedImages(guarded.updatedImages, {

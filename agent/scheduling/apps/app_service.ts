@@ -46,6 +46,7 @@ export interface AppServiceOptions {
     | "folders"
     | "project"
     | "takeHome"
+    | "reservePaths"
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
@@ -131,6 +132,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       else yield* follow(name, { ...change, protectionsBefore }, context, { named, merge });
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
+    async reservePaths({ application, isReserved }, context) {
+      checkAppName(application, `deploy "${application.slice(0, 64)}"`);
+      await changes.reservePaths(application, { ...optionsOf(context), isReserved });
+      return {};
+    },
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       return {

@@ -360,6 +360,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       getProject: changes("admin", "application", "homeFolder"),
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
+      reservePaths: changes("admin", "application"),
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
       listBuilds: { role: "operate", scope: "request" },
       awaitCopies: { role: "operate", scope: "request" },

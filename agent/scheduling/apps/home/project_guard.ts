@@ -120,6 +120,7 @@ export class ProjectGuard {
   ): AppFolders {
     const { mounts } = services[0].template!;
     if (!isRoot(client)) checkMounts(services, { ...this.#options, folders, action });
+    checkReservation(services, { folders, client, action });
     checkMountRole({ mounts }, { ...this.#options, folders, client });
     const hasRealPaths = home !== undefined && mounts.some((mount) => isOfNode(mount, folders));
     return { ...folders, hadRealPaths: folders.hadRealPaths || hasRealPaths };
@@ -162,6 +163,13 @@ function nodeMounts(
     return template!.mounts.filter((mount) => isOfNode(mount, folders))
       .map((mount) => create(ServiceMountSchema, { service, mount }));
   });
+}
+
+/** Throws `denied` if a token's services would get paths that root has allowed for its own first deployment. */
+export function checkReservation(services: readonly Service[], { folders, client, action }: Asking): void {
+  if (!folders.hasReservedPaths || folders.hadRealPaths || isRoot(client)) return;
+  if (!services.some(({ template }) => template!.mounts.some((mount) => isOfNode(mount, folders)))) return;
+  throw refusal(action, "denied", "root has begun to give it paths of a node; deploy it as root there");
 }
 
 /** Throws `denied` unless a client is root on this node. */

@@ -2,12 +2,12 @@
 
 import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
 import { subjectOf } from "../../../../agent/node/root_access.ts";
-import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Contents } from "../../../compose/contents.ts";
 import { MAX_CONTENTS_BYTES } from "../../../compose/limits.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
 import { CommandError } from "../../../exit.ts";
-import { printable } from "../../../output/mod.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
 import type { Mounting } from "../deployment.ts";
 import { type Bind, bindsOf, isDeployed } from "./binds.ts";
@@ -118,14 +118,29 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   return [...found.values()];
 }
 
-/** Stores allowances. Returns a function that withdraws them. */
+/** Stores allowances, which no token can use before the deployment. Returns a function that withdraws them. */
 export async function allowPaths(
   allowances: readonly Allowance[],
   mounting: Mounting,
 ): Promise<() => Promise<void>> {
   if (allowances.length === 0) return () => Promise.resolve();
   const entries = allowances.map(({ entry }) => entry);
-  return await rootAccess(mounting)!.allow(entries).catch(mounting.api.failure(mounting.action));
+  const { project, known: { folders }, isAtHome, api, action } = mounting;
+  const isOpenToTokens = isAtHome && !folders?.hadRealPaths && !folders?.hasReservedPaths;
+  const reserve = async (isReserved: boolean) => {
+    if (!isOpenToTokens) return;
+    await api.client(AppService).reservePaths({ application: project.application.name, isReserved }).catch(
+      api.failure(action),
+    );
+  };
+  await using undo = new AsyncDisposableStack();
+  await reserve(true);
+  undo.defer(() =>
+    reserve(false).catch((error) => mounting.io.err(formatLines([`warning: ${error.message}`])))
+  );
+  undo.defer(await rootAccess(mounting)!.allow(entries).catch(api.failure(action)));
+  const kept = undo.move();
+  return () => kept.disposeAsync();
 }
 
 /** Creates missing paths as folders, as Docker does. Throws {@linkcode CommandError}. */
