@@ -58,7 +58,7 @@ const OPERATE = words(`
   /files /logs /spawn /stop
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
-  AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
+  AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders AppService/ListBuilds
   AppService/BeginCopy AppService/CancelCopy
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore

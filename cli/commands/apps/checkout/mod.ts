@@ -1,4 +1,7 @@
-/** `hypercore checkout`: brings a project into a folder. new_home.ts makes that its home, and stored_files.ts writes what no volume has. */
+/**
+ * `hypercore checkout`: brings a project into a folder. new_home.ts makes that its home, and stored_files.ts writes what no volume has.
+ * See docs/guides/files.md.
+ */
 
 import { resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";

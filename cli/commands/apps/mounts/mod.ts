@@ -1,4 +1,7 @@
-/** What becomes of the paths that the services of a project mount. See docs/guides/files.md. */
+/**
+ * What becomes of the paths that the services of a project mount. facts.ts looks at them, and decide.ts gives each its kind, without I/O.
+ * real_paths.ts, covering.ts and copies.ts act on that, and plan_text.ts shows it. See docs/guides/files.md.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
