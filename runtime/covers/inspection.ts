@@ -7,7 +7,7 @@ import { mountsOfCover } from "./layers.ts";
 import { carryEdits, forgetMoments, listEdits, MAX_LATE_EDITS, momentMs } from "./late_edits.ts";
 import type { CoverMounts } from "./mod.ts";
 import type { Cover } from "./cover_store.ts";
-import { shutOutShells } from "./stale_shells.ts";
+import { isTorn, shutOutShells } from "./stale_shells.ts";
 import { DISK_ENTRIES } from "../volumes/names.ts";
 
 /** Number of files that {@linkcode Cover.lateChanges} names. */
@@ -67,13 +67,16 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
 /** Returns edits that the volume has not got. */
 async function carry(
   edits: string[],
-  { cover: { volume, path, inode }, original, mounts: { volumes }, log, signal }: Inspecting & {
+  { cover, original, mounts: { volumes }, log, signal }: Inspecting & {
     cover: Cover;
     original: ForeignFile;
   },
 ): Promise<string[]> {
+  const { volume, path, inode } = cover;
   const copiedAtMs = await momentMs("last-pass-ended", { store: volumes, volume });
   if (copiedAtMs === undefined || inode === undefined || edits.length > MAX_LATE_EDITS) return edits;
+  // The files that it lacks would count as deleted.
+  if (cover.original !== undefined && await isTorn(cover.original)) return edits;
   const target = await Deno.realPath(volumes.dataPath(volume));
   return await carryEdits(edits, { original, target, copiedAtMs, signal }).catch((error) => {
     signal.throwIfAborted();

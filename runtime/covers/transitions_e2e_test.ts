@@ -217,6 +217,19 @@ Deno.test("edits after the last pass reach the volume, unless one collides", asy
   }
 });
 
+Deno.test("an original that lacks files after shells were shut out deletes none in the volume", async () => {
+  await using site = await copiedProject();
+  await site.lastPass();
+  const { original } = await site.take();
+  // A program has created a file anew while the entries of its directory were moved.
+  await shell(
+    'cd "$1/.."; ln -s /opened/blog blog.old; mkdir blog.new; mv blog/* blog.new; touch blog/compose.yaml',
+    original!,
+  );
+  assert((await site.inspect())!.includes("compose.yaml"));
+  assert.equal(await site.sh(FILES), AS_BEFORE);
+});
+
 Deno.test("a missing bare folder is never created, and other files are never hidden", async () => {
   await using site = await copiedProject();
   const { dir, path, store: { dataDir } } = site;
