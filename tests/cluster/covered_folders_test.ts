@@ -140,6 +140,13 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     assert.deepEqual(await site.covered(), [cwd, `${dir}/spool`]);
   });
 
+  await step("down --volumes can be repeated while the backups of a deleted volume remain", async () => {
+    await using cache = projectOn(n1, "cache");
+    cache.define({ db: ["./rows:/rows", "/cache"] });
+    for (const line of [COVER, "down --volumes", "down --volumes"]) await cache.cli(line);
+    assert.match(await cache.cli("volume list"), /cache\.db\.\.cache .*only backups/);
+  });
+
   await step("another project mounts a covered path, and has its own subfolders covered", async () => {
     await using other = projectOn(n1, "other");
     other.define({ report: [`${cwd}/rows:/in:ro`], queue: ["./jobs:/jobs"] });

@@ -60,7 +60,9 @@ export async function deleteVolumes(
 ): Promise<void> {
   const client = api.client(VolumeService);
   const { volumes } = await client.list({}).catch(api.failure("Cannot list the volumes to delete"));
-  for (const name of new Set(volumes.map(({ name }) => name).filter(isWanted))) {
+  // A deleted volume whose backups remain is listed without a node.
+  const existing = volumes.filter(({ node }) => node !== "");
+  for (const name of new Set(existing.map(({ name }) => name).filter(isWanted))) {
     await client.remove({ name }, { timeoutMs: 0 }).catch(api.failure(`Cannot delete volume "${name}"`));
     await io.err(formatLines([`deleted volume ${name}`]));
   }
