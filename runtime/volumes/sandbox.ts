@@ -10,10 +10,10 @@ const ROOT_SIZE = "512m";
 export const OPENED_DIRECTORY = "/opened";
 
 /**
- * Capabilities with which a program can read and create all kinds of files but devices. Not CAP_DAC_READ_SEARCH, with which it could open any
+ * Capabilities with which a program can read and create all kinds of files. Not CAP_DAC_READ_SEARCH, with which it could open any
  * file of the same disk by a handle.
  */
-const CAPABILITIES = "-all,+chown,+dac_override,+fowner";
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+mknod";
 
 /**
  * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
@@ -52,7 +52,6 @@ export interface Access {
    * program then has no /proc, which would lead to the files of other processes.
    */
   isOnNetwork?: boolean;
-  makesNoDevices?: boolean;
   /** Whether it sets no setuid bits, setgid bits or file capabilities. It should then set the group of what it creates. */
   dropsSetId?: boolean;
 }
@@ -80,7 +79,6 @@ export function sandboxed(
     isOpenedReadOnly,
     cwd = "/",
     isOnNetwork,
-    makesNoDevices,
     dropsSetId,
   }: Access,
 ): Command {
@@ -95,11 +93,7 @@ export function sandboxed(
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
-  const capabilities = [
-    CAPABILITIES,
-    ...makesNoDevices ? [] : ["+mknod"],
-    ...dropsSetId ? [] : ["+fsetid", "+setfcap"],
-  ];
+  const capabilities = [CAPABILITIES, ...dropsSetId ? [] : ["+fsetid", "+setfcap"]];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
   const args = [
     ...namespaces,

@@ -4,7 +4,7 @@
  */
 
 /** A reserved group id, which has no members and no rights. */
-export const NO_GROUP = 65_535;
+const NO_GROUP = 65_535;
 
 /** Options of setpriv for a program without CAP_FSETID. The kernel then drops each setgid bit that it sets, except for {@linkcode NO_GROUP}. */
 export const WITHOUT_GROUPS = [`--regid=${NO_GROUP}`, "--clear-groups"];

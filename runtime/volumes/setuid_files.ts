@@ -38,7 +38,7 @@ const DISARM = /* sh */ String.raw`find . -ignore_readdir_race \
   -type b,c -exec sh -ec 'for p; do [ "$(stat -c %t:%T "$p")" = 0:0 ] || rm -f "$p"; done' sh {} +`;
 
 /** A shell command that gives the folders at and below $1 the setgid bits of those in the working directory. With `/.`, no file gets one. */
-export const COPY_SETGID = /* sh */ `find . -type d -perm -2000 -exec sh -ec 'for p; do
+const COPY_SETGID = /* sh */ `find . -type d -perm -2000 -exec sh -ec 'for p; do
   if [ -d "$0/$p" ]; then chmod g+s "$0/$p/."; fi
 done' "$1" {} +`;
 

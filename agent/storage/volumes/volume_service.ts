@@ -472,7 +472,7 @@ async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
  * Yields the data of an import. Calls `check` before the first chunk and then about every {@linkcode CHECK_BYTES}. `check` throws
  * if too little disk space is left for the workloads.
  */
-export async function* withRoom(
+async function* withRoom(
   data: AsyncIterable<Uint8Array>,
   check: () => Promise<void>,
 ): AsyncGenerator<Uint8Array> {

@@ -3,7 +3,7 @@ import { statOf } from "../local_files.ts";
 
 /** Default names of a Compose file, in order of preference. */
 export const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-export const OVERRIDE_NAMES = [
+const OVERRIDE_NAMES = [
   "compose.override.yml",
   "compose.override.yaml",
   "docker-compose.override.yml",

@@ -46,7 +46,7 @@ export function placedMounts(services: readonly Service[]): (MountKey & { mount:
 }
 
 /** Reports whether the user has chosen the given source for a mount. */
-export function isSwitched(place: MountKey, { choices }: MountSources): boolean {
+function isSwitched(place: MountKey, { choices }: MountSources): boolean {
   return entryFor(place, choices)?.keeps === false;
 }
 
