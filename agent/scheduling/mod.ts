@@ -240,6 +240,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
   };
   stack.add(openFailback({
     nodeId: identity.nodeId,
+    nodeName: config.nodeName,
     afterMs: config.failbackMs,
     core,
     network,

@@ -85,7 +85,7 @@ export function pinnedHome({ mounts }: Mounting): string | undefined {
 /** Returns how a workload gets to another node despite its pinned folders, for error messages. */
 export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" | "mounts">): string {
   if (pinnedHome({ mounts }) !== undefined) {
-    return 'to use another node, copy the project with its data there and run "hypercore up" in it as root';
+    return 'to use another node, copy the project with its data there and run "hypercore checkout APP FOLDER" and "hypercore up" as root';
   }
   const choice = replica === undefined
     ? "spawn it with --node NODE"

@@ -23,6 +23,11 @@ export function providerOf({ runtime }: Partial<Pick<ContainerSpec, "runtime">>)
   return runtime?.options.provider ?? VM_PROVIDERS[0];
 }
 
+/** Reports whether a request's runtime can mount no path of a node, so that it gets small files as copies. */
+export function takesOnlyCopies(request: Partial<Pick<ContainerSpec, "runtime">>): boolean {
+  return providerOf(request) === "firecracker";
+}
+
 /** Throws `invalid` if no node could run a workload in the virtual machine that it asks for. */
 export function checkVm(
   { runtime, memoryBytes, mounts = [], diskBytes }: Pick<

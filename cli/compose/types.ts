@@ -36,6 +36,8 @@ export interface ComposeApplication {
   application: Application;
   /** Names of the services whose profiles are not active. */
   inactiveServices: readonly string[];
+  /** The services before `up --scale`, which does not change what their mounts become. */
+  unscaled?: Application["services"];
   /** What COMPOSE_REMOVE_ORPHANS and COMPOSE_IGNORE_ORPHANS ask for. */
   orphans?: "remove" | "ignore";
   /** Notes for the user about differences from Docker Compose, in the order of the files. */

@@ -171,6 +171,32 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     );
   });
 
+  await step("neither --scale nor an inactive profile turns a real path into a copy", async () => {
+    const reader = { volumes: ["./app.conf:/app.conf:ro"] };
+    project("tls", { web: reader });
+    await cli("up --scale web=2");
+    assert.deepEqual(placed("tls-web"), ["n1 ~/tls/app.conf", "n1 ~/tls/app.conf"]);
+    project("tls", {
+      web: { ...reader, deploy: { replicas: 2 } },
+      renew: { volumes: ["./app.conf:/app.conf"], profiles: ["renew"] },
+    });
+    await cli("--profile renew up");
+    assert.match(await cli("up --dry-run"), /app\.conf .* stays on this machine\n[^]*^= web /m);
+  });
+
+  await step("a service also returns to a file outside its project", async () => {
+    project("news", { web: { volumes: ["../mail/app.conf:/app.conf:ro"] } });
+    await cli("up --yes");
+    await cli("move web --to n2");
+    await until("it is back", () => placed("news").join() === "n1 ~/mail/app.conf");
+  });
+
+  await step("Firecracker, which mounts no path, gets a copy of a small one", async () => {
+    const settings = { runtime: "vm", "x-hypercore": { provider: "firecracker" } };
+    project("vm", { web: { ...settings, volumes: ["./app.conf:/app.conf:ro"] } });
+    assert.match((await runCli(["up", "--dry-run"], root)).out, /app\.conf .* sent with each deploy/);
+  });
+
   await step("a clone gets neither the application nor its files", async () => {
     project("clones/shop", { db });
     assert.match(await cli("up --yes", { code: 1 }), /its home is ~\/shop on n1/);

@@ -16,7 +16,11 @@ const POLL_MS = 2_000;
 export type ReplicaFailbackOptions =
   & Pick<FailbackOptions, "nodeId" | "afterMs" | "local" | "log">
   & Pick<HomeServiceOptions, "apps" | "locks" | "mover">
-  & { core: Pick<ClusterCore, "reads" | "replicas">; apps: { allFolders(): Map<string, AppFolders> } };
+  & {
+    nodeName: string;
+    core: Pick<ClusterCore, "reads" | "replicas">;
+    apps: { allFolders(): Map<string, AppFolders> };
+  };
 
 /** Returns the name of the node to which a replica without data returns by itself; undefined for all other workloads. */
 export function returnsTo(request: VmSpawnRequest | undefined): string | undefined {
@@ -57,14 +61,16 @@ export class ReplicaFailback implements AsyncDisposable {
 
   /** Returns their applications by their ids; none while this node should take no workload. */
   #awayReplicas(): Map<string, string> {
-    const { nodeId, core, apps, local } = this.#options;
+    const { nodeId, nodeName, core, apps, local } = this.#options;
     const away = new Map<string, string>();
     if (local.isCordoned || core.reads.conditions(nodeId).length > 0) return away;
-    for (const [application, { home }] of apps.allFolders()) {
-      if (home?.nodeId !== nodeId) continue;
+    for (const [application, { home, rootMounts }] of apps.allFolders()) {
+      // An application has no home if it mounts only paths outside its project, or lies in a home directory.
+      const isHere = home ? home.nodeId === nodeId : rootMounts.some(({ mount }) => mount!.home === nodeName);
+      if (!isHere) continue;
       for (const { workload, ...instance } of core.replicas(application)) {
         const runsElsewhere = instance.isLive && instance.nodeId !== nodeId && workload.status === "running";
-        if (runsElsewhere && returnsTo(workload.sourceRequest) === home.node) {
+        if (runsElsewhere && returnsTo(workload.sourceRequest) === nodeName) {
           away.set(workload.id, application);
         }
       }

@@ -33,7 +33,11 @@ export async function projectForUp(
     requiresHealth: options.wait,
     waitSeconds: options.waitTimeout,
   });
-  const merged = { ...project, application: { ...application, services, merge } };
+  const merged = {
+    ...project,
+    unscaled: application.services,
+    application: { ...application, services, merge },
+  };
   if (options.build === true || options.fromDocker || options.printRequest) return merged;
   return await withExistingBuilds(merged, connectApi(options, io));
 }

@@ -6,6 +6,7 @@
 
 import { create } from "@bufbuild/protobuf";
 import { parseSpawn } from "../../../agent/spec/mod.ts";
+import { takesOnlyCopies } from "../../../agent/spec/vm.ts";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
@@ -100,8 +101,12 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
  * field.
  */
 function checkTemplate({ section, template }: ServiceDraft): void {
+  // These may yet become copies; the agent refuses those that do not.
+  const mounts = template.mounts.filter(({ type, readOnly }) =>
+    !(type === "bind" && readOnly && takesOnlyCopies(template))
+  );
   try {
-    parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true });
+    parseSpawn({ ...template, mounts }, { reservedPorts: new Set(), nodeName: "", isService: true });
   } catch (error) {
     const { message } = error as Error;
     const [, field = "", reason = message] = /^Cannot accept ([a-z_]+)\S* (.*)$/s.exec(message) ??

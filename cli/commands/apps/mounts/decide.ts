@@ -20,6 +20,8 @@ export interface PathMount {
   readonly nodes: "any" | "several" | "each" | "other";
   /** Whether the service has several replicas, or one on each node. */
   readonly isReplicated?: boolean;
+  /** Whether its runtime can mount no path of a node. */
+  readonly takesOnlyCopies?: boolean;
 }
 
 /** What the machine on which `up` runs has at a path. */
@@ -84,6 +86,7 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
   const copyOf = (mount: PathMount): "sent" | "filled" | undefined => {
     const { service, nodes, isOfProject } = mount;
     if (!facts.isAtHome) return isOfProject ? copyElsewhere(mount, { local, facts }) : undefined;
+    if (mount.takesOnlyCopies && isSmall(mount)) return "sent";
     if (nodes === "any") return undefined;
     if (nodes === "several") {
       return local.every((each) => each.service !== service || isSmall(each)) ? "sent" : undefined;

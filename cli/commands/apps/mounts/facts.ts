@@ -4,7 +4,9 @@ import { lstatSync } from "node:fs";
 import { commonFolder, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
 import { entryFor } from "../../../../agent/spec/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
@@ -20,14 +22,17 @@ import { rootAccess } from "./root.ts";
 
 /** Returns the bind mounts of a project as it was read. */
 export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "known">): PathMount[] {
+  const asDeclared = (service: Service) =>
+    project.unscaled?.find(({ name }) => name === service.name) ?? service;
   return bindsOf(project.application.services).map(({ service, path, mount }) => ({
     service: service.name,
     target: mount.target,
     path,
     isReadOnly: mount.readOnly,
     isOfProject: entryFor({ service: service.name, target: mount.target }, project.localMounts) !== undefined,
-    nodes: nodesOf(service, known),
-    isReplicated: service.isGlobal || service.replicas > 1,
+    nodes: nodesOf(asDeclared(service), known),
+    takesOnlyCopies: takesOnlyCopies(service.template!),
+    isReplicated: service.isGlobal || asDeclared(service).replicas > 1,
   }));
 }
 
@@ -119,13 +124,23 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
   }
 }
 
-/** Reports whether another application writes at, in or around a path of the home, so that a copy would soon be stale. */
+/** Reports whether another application, profile or file writes at, in or around a path of the home, so that a copy would soon be stale. */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
   const { known, writtenByOthers = [] } = mounting;
-  return commonFolder([path], writtenByOthers) !== undefined || [
+  return commonFolder([path], [...writtenByOthers, ...writtenByKept(mounting)]) !== undefined || [
     ...rootAccess(mounting)!.writablePaths().filter(({ isForeign }) => isForeign),
     ...known.shared.filter(({ node }) => node === known.node),
   ].some((each) => overlaps(each.path, path));
+}
+
+/** Returns the real paths that are written by those orphans and services of inactive profiles which stay deployed. */
+function writtenByKept({ project: { application, inactiveServices }, known, services }: Mounting): string[] {
+  const { merge } = application;
+  const stays = (name: string) =>
+    known.isDeployed && !application.services.some((each) => each.name === name) &&
+    (merge ? !merge.removesOrphans || inactiveServices.includes(name) : services.length > 0);
+  const kept = known.folders?.rootMounts.filter(({ service }) => stays(service)) ?? [];
+  return kept.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, known.folders!) ?? []);
 }
 
 /** An empty folder gets its files later, or is the mount point of a disk, so no copy can stand for it. */
