@@ -32,7 +32,8 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
   text:
     "`up` starts new replicas without data before it stops the old ones, and `restart` takes one at a time",
 }, {
-  text: "`up` keeps a service of which only the dependencies have changed",
+  text:
+    "`up` keeps a service of which only the dependencies have changed, and replaces one whose small read-only files have",
   explains: (key, { docker, hypercore, output }) =>
     key === "web starts" && docker[key]?.includes("new") &&
     /^(= web +keep|~ web +(scale|update +depends_on))/m.test(output.hypercore) &&

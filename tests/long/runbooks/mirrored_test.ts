@@ -11,6 +11,7 @@ const RUNBOOKS = FILE_RUNBOOKS.filter(({ name }) => name.match(Deno.env.get("RUN
 
 Deno.test("runbooks end as with Docker Compose in mirrored projects", async (t) => {
   await using site = await SiteMachines.start();
+  await site.docker.host.run("mkdir", "/srv/site");
   await site.formCluster();
   await loadBox({ agent: site.agents[0], docker: site.docker });
   const projectAt = (name: string): RunbookProject => ({
