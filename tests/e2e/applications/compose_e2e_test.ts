@@ -59,7 +59,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
 
   await deploy();
   assert.equal(await page(), "first");
-  assert.match(await agent.ok("apps"), /--bare\S+:8082 \S+--bare\S+:8081/);
+  assert.match(await agent.ok("apps"), /http:\/\/127\.0\.0\.1:8082 http:\/\/127\.0\.0\.1:8081/);
   for (const port of [8081, 8082]) assert.match(await agent.curl(`http://127.0.0.1:${port}/`), /^Hello/);
   const print =
     "cat /etc/site.conf /data/row /run/secrets/token; echo changed | tee /data/row >/etc/site.conf";
