@@ -11,7 +11,9 @@ Deno.test("an earlier version of an image is saved with each repository that use
   const imageRecords = new ImageRecords(records);
   const names = ["r.example/web:1", "r.example/worker:1"];
   for (const name of names) await imageRecords.put({ name, digest: "new", nodeId: "a", nodeName: "a" });
-  const requests = [...names, ...names].map((imageRef) => ({ request: { imageRef, imageDigest: "old" } }));
+  const requests = [...names, ...names].map((imageRef) => ({
+    request: { imageRef, imageDigest: "old", mounts: [] },
+  }));
   const versions = loadedVersions(fake<SavedImagesOptions>({
     core: { list: () => [] },
     apps: { names: new Set() },

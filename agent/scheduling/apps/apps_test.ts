@@ -171,7 +171,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     },
     dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
     defaultCopies: () => 2,
-    appVolumes: { of: () => () => [] },
+    appVolumes: { of: () => () => [], used: () => [] },
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },

@@ -110,7 +110,7 @@ export class StoreMember {
       volumeRecords: { declaredBy: () => [], holders: () => [], registers: () => [] },
       dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
       defaultCopies: () => 1,
-      appVolumes: { of: () => () => [] },
+      appVolumes: { of: () => () => [], used: () => [] },
       uniqueness: { lockAll: async function* () {} },
       imageChoice: new ImageChoice(fake<ImageChoiceOptions>({
         versions: new ImageVersionRecords(records),
