@@ -30,7 +30,7 @@ Deno.test("runbooks end as with Docker Compose in mirrored projects", async (t) 
 
   await site.step(t, "projects fail over and return", async () => {
     for (const { name, setup } of RUNBOOKS) {
-      const { code, err } = await runScript(`${setup}\ncompose up -d`, projectAt(name));
+      const { code, err } = await runScript(`${setup}\nsync -f .\ncompose up -d`, projectAt(name));
       assert.equal(code, 0, err);
     }
     site.agents[0].wrapper = [...site.agents[0].wrapper, "HYPERCORE_FAILBACK_AFTER=2s"];
