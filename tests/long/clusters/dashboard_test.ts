@@ -4,8 +4,8 @@ import { SESSIONS_FILE } from "../../../agent/api/http/logins.ts";
 import { Browser, type Page } from "../../support/browser.ts";
 import { until } from "../../support/until.ts";
 import { busyboxImage } from "../../support/images.ts";
-import { LiveCluster, step } from "../support/live_cluster.ts";
-import { untilInSync } from "../support/mirrored_volumes.ts";
+import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 
 const IMAGE = "test/page:1";
 const SCRIPT = 'i=0; while :; do i=$((i+1)); echo "line $i"; sleep 0.2; done';
