@@ -21,6 +21,7 @@ import { decodeRecord } from "./container/record.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import { ContainerIo } from "./io/mod.ts";
+import { requireLogWriter } from "./io/stdio.ts";
 import { allDone } from "./lib/async.ts";
 import type { Log } from "./lib/log.ts";
 import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
@@ -204,6 +205,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       findProgram: () => runtimes.defaultProgram(),
       async checkMachine(signal) {
         await requireMemoryCgroup(await Deno.readTextFile("/proc/self/mountinfo"));
+        requireLogWriter();
         await networks.checkPlugin(signal);
       },
       probe: (...run) => probe.run(...run),

@@ -1,6 +1,21 @@
 import { RuntimeError } from "../lib/errors.ts";
+import { findProgram } from "../lib/programs.ts";
 import { shellWord } from "../lib/text.ts";
 import type { LogLimits } from "./log_window.ts";
+
+/**
+ * Perl script that copies the descriptors in its arguments to its output, until all have ended. What the disk refuses is dropped.
+ * It loads no module, since each container has one such process.
+ */
+const COPY_STREAMS = `open $streams{$_}, "<&=", $_ for @ARGV;
+while (%streams) {
+  $ready = "";
+  vec($ready, $_, 1) = 1 for keys %streams;
+  select($ready, undef, undef, undef) > 0 or next;
+  for (grep { vec($ready, $_, 1) } sort keys %streams) {
+    if (sysread $streams{$_}, $data, 65536) { syswrite STDOUT, $data } else { delete $streams{$_} }
+  }
+}`;
 
 /** Configuration of a container's streams for containerd's method `Tasks.Create`. */
 export interface TaskStdio {
@@ -25,7 +40,7 @@ export interface StdioOptions {
 }
 
 /**
- * Returns the configuration of a container's streams. The shim starts a shell that writes the log, so logging does not depend on
+ * Returns the configuration of a container's streams. The shim starts a process that writes the log, so logging does not depend on
  * the agent or containerd. If the disk is full, some output is lost, but the container is not blocked.
  *
  * Exception: if the container has no terminal and `stdin` or `plainFile` is set, the shim writes the log itself. In this case, a
@@ -46,13 +61,18 @@ export function taskStdio(paths: { log: string; stdin: string }, options: StdioO
   return { stdin, stdout: uri, stderr: options.tty ? "" : uri, terminal: options.tty };
 }
 
+/** Throws `precondition` if the program that writes the logs is missing. The shim starts it without the agent's PATH. */
+export function requireLogWriter(): void {
+  if (findProgram("perl", ["/usr/bin", "/usr/local/bin"]) !== undefined) return;
+  throw new RuntimeError("precondition", "perl, which writes the containers' logs, is missing; install it");
+}
+
 /**
  * Returns a shell script that copies file descriptors 3 (stdout, or the terminal) and 4 (stderr) to the log until end of file. The
- * script first closes descriptor 5 to signal readiness to the shim. This must precede any fork, because a child process would keep
- * the descriptor open.
+ * script closes descriptor 5 to signal readiness to the shim. It ignores the SIGTERM that the shim sends at the container's end, when
+ * the last output may still be unread.
  */
 function copyScript(logPath: string, tty: boolean): string {
-  const copy = "copy() { until cat; do sleep 0.2; done; }";
-  const errorOutput = tty ? "" : "copy <&4 3<&- 4<&- & ";
-  return `exec 5>&- >>${shellWord(logPath)}; ${copy}; ${errorOutput}copy <&3 3<&- 4<&-; wait`;
+  const descriptors = tty ? "3" : "3 4";
+  return `trap '' TERM; exec perl -e ${shellWord(COPY_STREAMS)} ${descriptors} 5>&- >>${shellWord(logPath)}`;
 }

@@ -226,9 +226,10 @@ Deno.test("stdio accepts unusual paths and rejects relative ones", async () => {
       assert.equal(stderr, tty ? "" : stdout);
       const url = new URL(stdout);
       assert.deepEqual([...url.searchParams.keys()], ["-c"]);
-      const shim = 'exec "$@" 3< <(echo out) 4< <(echo err) 5>/dev/null';
+      // The output arrives only after the shim's SIGTERM.
+      const shim = 'mkfifo "$0"; exec "$@" 3< <(read <"$0"; kill $$; echo out) 4< <(echo err) 5>"$0"';
       const child = new Deno.Command("bash", {
-        args: ["-c", shim, "_", url.pathname, "-c", url.searchParams.get("-c")!],
+        args: ["-c", shim, `${directory}/ready-${tty}`, url.pathname, "-c", url.searchParams.get("-c")!],
       });
       assert.equal((await child.output()).code, 0);
       const lines = (await Deno.readTextFile(`${directory}/${tty}`)).trim().split("\n").sort();
