@@ -11,7 +11,13 @@ import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
-import { confinedRestic, makeDataDirectory } from "../../storage/backups/restic.ts";
+import {
+  confinedRestic,
+  firstToDie,
+  FRUGAL_ENV,
+  KILLED,
+  makeDataDirectory,
+} from "../../storage/backups/restic.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
 import {
   MAX_FORMER_OWNERS,
@@ -295,16 +301,15 @@ export class TargetRepository implements AsyncDisposable {
     try {
       if (!this.#hasRestic) await requireRestic();
       this.#hasRestic = true;
-      const { code, stdout } = await runCommand({
-        ...confined,
+      const { code, stdout, signal: endedBy } = await runCommand({
+        ...firstToDie(confined),
         env: {
           ...outboundEnvironment(),
           ...credentials,
           RESTIC_REPOSITORY: this.#address(),
           RESTIC_PASSWORD: recoveryKey,
           RESTIC_CACHE_DIR: this.#cacheDir,
-          // Leaves CPU time to the workloads.
-          GOMAXPROCS: "2",
+          ...FRUGAL_ENV,
           ...watch && STATUS_ENV,
           ...env,
         },
@@ -320,6 +325,7 @@ export class TargetRepository implements AsyncDisposable {
         },
         ...run,
       });
+      if (endedBy === "SIGKILL") return { isOk: false, stdout, stderr: KILLED };
       return { isOk: code === 0, stdout, stderr: isSftp ? stderr + await this.#takeSshLog() : stderr };
     } catch (cause) {
       this.signal.throwIfAborted();

@@ -31,6 +31,11 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
   exhausted: 507,
 };
 
+/** Settings of Go's runtime, with which restic leaves CPU time and memory to the workloads. */
+export const FRUGAL_ENV = { GOMAXPROCS: "2", GOGC: "20" };
+/** Reason of a failure if another program than the agent has killed restic. */
+export const KILLED = "restic was killed, probably because this node's memory was full";
+
 export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "onStdout"> {
   /** Name of the repository. Each repository has its own cache directory. */
   repository: string;
@@ -114,15 +119,14 @@ export class Restic {
       (args[0] === "backup" ? watchBackup : watchRestore)(options.onProgress);
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
-    const { code, stdout: output, stderr } = await this.#run({
-      ...confined,
+    const { code, stdout: output, stderr, signal: endedBy } = await this.#run({
+      ...firstToDie(confined),
       onStdout: options.onStdout,
       env: {
         RESTIC_REPOSITORY: gateway.url,
         RESTIC_PASSWORD: options.password,
         RESTIC_CACHE_DIR: cache,
-        // Leaves CPU time to the workloads.
-        GOMAXPROCS: "2",
+        ...FRUGAL_ENV,
         ...watch && STATUS_ENV,
       },
       ...watch,
@@ -135,7 +139,7 @@ export class Restic {
     });
     const isComplete = code === 0;
     if (!isComplete && (code !== EXIT_INCOMPLETE || args[0] !== "backup")) {
-      throw failure(args, lastLine(stderr));
+      throw failure(args, endedBy === "SIGKILL" ? KILLED : lastLine(stderr));
     }
     return { isComplete, snapshots: gateway.snapshots, output };
   }
@@ -161,6 +165,11 @@ export class Restic {
     volumeOf(repository);
     return `${this.#cacheDir}/${repository}`;
   }
+}
+
+/** Returns a command that the kernel ends before any workload when memory is full. Otherwise it would inherit the agent's protection. */
+export function firstToDie({ program, args }: Command): Command {
+  return { program: "choom", args: ["--adjust", "1000", "--", program, ...args] };
 }
 
 /** Returns a command that runs restic with only its cache and the files of `access`. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { runCommand } from "../../../runtime/lib/command.ts";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
 
@@ -60,6 +61,25 @@ Deno.test("a range is served with its length, and one beyond the end of its file
     for (const from of [7, pack.length]) {
       await assert.rejects(read(from, pack.length + 1), /file "data\/\w+" is truncated/);
     }
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("restic is the first to die when memory is full, and the error says so", async () => {
+  const dir = await Deno.makeTempDir({ prefix: "hc-restic-" });
+  try {
+    const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
+    const runInstead = (script: string) =>
+      new Restic(`${dir}/cache`, ({ args, ...request }) => {
+        const wrapper = args.slice(0, args.indexOf("--") + 1);
+        return runCommand({ ...request, args: [...wrapper, "sh", "-c", script] });
+      }).run(["backup"], { repository: REPOSITORY, files, password: "secret" });
+    assert.equal((await runInstead("cat /proc/self/oom_score_adj")).output, "1000\n");
+    await assert.rejects(
+      runInstead("kill -KILL $$"),
+      /restic was killed, probably because .* memory was full/,
+    );
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
