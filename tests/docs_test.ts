@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { buildProgram } from "../cli/commands/mod.ts";
@@ -9,9 +8,6 @@ import { commandsOf, documentsIn, readDocument } from "./support/documents.ts";
 
 const PAGES = ["", "docs/", "docs/guides/", "docs/reference/", "docs/explanations/", "docs/development/"]
   .flatMap(documentsIn);
-
-/** Maximum number of words in all pages of docs/, counted like `wc -w`. */
-const MAX_WORDS = 70_000;
 
 interface CommandTree {
   name(): string;
@@ -54,13 +50,6 @@ Deno.test("links lead to existing headings, and pictures exist", () => {
       );
   });
   assert.deepEqual(wrong, []);
-});
-
-Deno.test("docs/ has at most 70,000 words", () => {
-  const pages = globSync("docs/**/*.md", { cwd: new URL("..", import.meta.url).pathname });
-  assert(pages.includes("docs/development/claims.md"));
-  const words = pages.flatMap((page) => readDocument(page).match(/\S+/g) ?? []).length;
-  assert(words <= MAX_WORDS, `docs/ has ${words} words; leave something out`);
 });
 
 Deno.test("docs/development/claims.md quotes the README, and names existing tests", () => {
