@@ -338,11 +338,17 @@ function runtimeSettings(config: AgentConfig, subnets: MachineSubnets) {
   return { ...config, ...subnets, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
+/** Each worker has a heap of its own, and a second one gains little on a machine with up to four CPUs. */
+function defaultProxyWorkers(): number {
+  const cpus = navigator.hardwareConcurrency;
+  return cpus <= 4 ? 1 : cpus;
+}
+
 function proxySettings(config: AgentConfig) {
   return {
     bindHosts: config.proxyBindHosts,
     // The proxy cannot read the limits of its cgroup.
-    workers: config.proxyWorkers || navigator.hardwareConcurrency,
+    workers: config.proxyWorkers || defaultProxyWorkers(),
     accessLog: config.accessLog && { hasQueries: config.accessLog.hasQueries },
     // Deno raises the soft limit to the hard one.
     openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),

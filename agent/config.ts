@@ -35,7 +35,7 @@ export interface AgentConfig {
   proxyBindHosts: readonly string[];
   /** How clients find a live node; absent if this node has no part in that. */
   entry?: EntryConfig;
-  /** Proxy threads; 0 means one per CPU. */
+  /** Proxy threads; 0 means one for up to four CPUs, and otherwise one per CPU. */
   proxyWorkers: number;
   /** Access log of the proxy: its file, and whether query strings are logged. If absent, requests are not logged. */
   accessLog?: { file: string; hasQueries: boolean };

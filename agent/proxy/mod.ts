@@ -125,7 +125,7 @@ class Supervisor implements ReplaceableProxy {
   #closed = false;
 
   constructor(private readonly options: ProxyOptions) {
-    const count = Math.min(MAX_WORKERS, options.workers || navigator.hardwareConcurrency || 1);
+    const count = Math.min(MAX_WORKERS, options.workers);
     this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, restarts: 0 }));
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
     this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });

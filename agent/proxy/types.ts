@@ -10,7 +10,7 @@ export interface ProxyOptions {
   bindHosts: readonly string[];
   /** IPv4 address on which the name server of containers listens; absent for none. */
   nameServer?: string;
-  /** Number of worker threads, at most 64; 0 means one per CPU. */
+  /** Number of worker threads, at least 1. No more than 64 are started. */
   workers: number;
   /**
    * Certificate and key for HTTPS on all host ports except `plainPorts`; reloaded when the files change. If absent, all host ports

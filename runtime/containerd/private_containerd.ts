@@ -18,6 +18,9 @@ export interface PrivateContainerdOptions {
 
 const CONFIG_FLAG = "--config";
 
+/** Growth of containerd's heap at which it collects garbage. Go's default is 100. */
+const HEAP_GROWTH_PERCENT = "25";
+
 /** Time between SIGTERM and SIGKILL when containerd is stopped, milliseconds. */
 const STOP_GRACE_MS = 10_000;
 
@@ -138,7 +141,7 @@ export class PrivateContainerd {
     return new Promise((resolve, reject) => {
       const child = spawn(binary, [CONFIG_FLAG, this.#configFile, "--log-level", "warn"], {
         detached: true,
-        env: { ...process.env, PATH: this.#options.path },
+        env: { ...process.env, PATH: this.#options.path, GOGC: HEAP_GROWTH_PERCENT },
         stdio: ["ignore", log, log],
       });
       const ended = new Promise<void>((done) => child.once("exit", () => done()));

@@ -35,8 +35,15 @@ ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 `;
 /** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
 const ERROR_EVENTS = "nbd_co_send_*_error";
-/** Settings of mallopt(3), bytes. QEMU allocates a buffer per request, for which glibc would get new pages from the kernel each time. */
-const KEEP_BUFFERS = { MALLOC_MMAP_THRESHOLD_: String(16 << 20), MALLOC_TRIM_THRESHOLD_: String(32 << 20) };
+/**
+ * Settings of glibc's allocator; thresholds in bytes. QEMU allocates an aligned buffer per request, for which glibc would get new pages
+ * from the kernel each time. Its caches of small chunks are off: they keep freed buffers from merging, so that few are reused.
+ */
+const KEEP_BUFFERS = {
+  MALLOC_MMAP_THRESHOLD_: String(16 << 20),
+  MALLOC_TRIM_THRESHOLD_: String(32 << 20),
+  GLIBC_TUNABLES: "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0",
+};
 /** Options of setpriv(1). */
 const NO_PRIVILEGES = ["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"];
 /**

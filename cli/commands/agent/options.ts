@@ -340,7 +340,7 @@ function addProxyOptions(command: Command) {
     .addOption(
       parsed(
         "--proxy-workers <count>",
-        "proxy threads, 0 for one per CPU",
+        "proxy threads; 0 for one, or one per CPU above four CPUs",
         (text) => parseInteger(text, 0, 256),
       ).default(0),
     );
