@@ -9,6 +9,7 @@ import { AbortScope } from "../runtime/lib/async.ts";
 import { exists } from "../runtime/lib/files.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
+import { NodeMemory } from "../runtime/memory/mod.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { parseSubnet } from "../runtime/network/mod.ts";
@@ -187,6 +188,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       ...options.openImages && { openImages: options.openImages },
     }, signal),
   );
+  stack.use(new NodeMemory(containerdNamespace).limitContainers(log));
   await proxy.open();
   stack.use(followResolvers(proxy, { dns: config.dns, log }));
   runtimeCheck.start(options.onRuntimeResult);

@@ -333,7 +333,11 @@ export type ContainerEvent =
   | { type: "resync" }
   /** The init process has ended. */
   | { type: "exit"; id: string; pid: number; exitCode: number; atMs: number }
-  | { type: "oom"; id: string };
+  /** A process was killed for lack of memory. If it is the init process, its `exit` follows. */
+  | { type: "oom"; id: string; cause: OomCause };
+
+/** What was used up: the container's own memory limit, or the memory of its node. */
+export type OomCause = "limit" | "node";
 
 export interface LogOptions {
   /** Selects the log of a removed container by {@linkcode ContainerLog.removedMs}. */

@@ -5,6 +5,9 @@ import { isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
 
+/** The exit reasons of a workload that was killed at its own memory limit, or because its node had no memory left. */
+export const OOM_REASONS = { limit: "out of memory", node: "the node's memory was full" } as const;
+
 type MemoryRequest = Pick<
   VmSpawnRequest,
   "memory" | "exceedsDefaults" | "memoryReservationBytes" | "runtime"

@@ -5,21 +5,21 @@ import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
 import { MAX_NAMED_VOLUMES, spawnWarnings } from "./spawner.ts";
 
-Deno.test("an out-of-memory kill is reported regardless of the order of events", async () => {
-  for (const isExitFirst of [true, false]) {
+Deno.test("an out-of-memory kill is reported with its cause", async () => {
+  for (const [cause, text] of [["limit", "out of memory"], ["node", "the node's memory was full"]] as const) {
     const { manager, engine, clock } = await startManager();
     await using _manager = manager;
     const workload = await manager.spawn(request());
-    engine.oom(workload.id, { isExitFirst });
+    engine.oom(workload.id, cause);
     await settle();
-    assert.match(workloadState(workload, "").reason, /out of memory/);
+    assert.match(workloadState(workload, "").reason, new RegExp(text));
     clock.advance(1_000);
     await settle();
     const { status, reason, exitReason } = workloadState(workload, "");
     assert.deepEqual({ status, reason, exitReason }, {
       status: "running",
-      reason: "restarted: out of memory",
-      exitReason: "out of memory",
+      reason: `restarted: ${text}`,
+      exitReason: text,
     });
     engine.exit(workload.id, 137);
     await settle();

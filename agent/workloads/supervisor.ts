@@ -3,6 +3,7 @@ import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
 import { pendingDependency } from "./boot_order.ts";
+import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
 import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
@@ -23,7 +24,6 @@ export const RETRY_MS = 1_000;
 
 /** Exit code of a process that was killed by SIGKILL. */
 const EXIT_KILLED = 137;
-const OUT_OF_MEMORY = "out of memory";
 const INTERRUPTED = "interrupted, for example by a reboot";
 
 /** Interval at which a workload checks its dependencies and networks after a boot, milliseconds. */
@@ -74,22 +74,13 @@ export class Supervisor {
     const context = this.#context;
     const workload = context.workloads.get(id);
     if (workload === undefined) return;
-    if (event.type === "oom") return this.#ranOutOfMemory(workload);
+    if (event.type === "oom") {
+      workload.oomReason = OOM_REASONS[event.cause];
+      return context.emit("oom-killed", id, workload.oomReason);
+    }
     context.background("cannot handle the end of a container", id, () => {
       return context.queue.run(id, () => this.#exited(event));
     });
-  }
-
-  /** Records an OOM kill. The OOM event can arrive after the exit event, so the exit may have been handled already. */
-  #ranOutOfMemory(workload: Workload): void {
-    workload.ranOutOfMemory = true;
-    const { phase, record } = workload;
-    const hasEnded = phase === "backing-off" || phase === "failed";
-    if (hasEnded && record.exitCode === EXIT_KILLED && record.exitReason === undefined) {
-      workload.record = { ...record, exitReason: OUT_OF_MEMORY };
-      workload.enter(phase, `ended: ${OUT_OF_MEMORY}`);
-    }
-    this.#context.emit("oom-killed", workload.id, OUT_OF_MEMORY);
   }
 
   async #exited(event: ContainerEvent & { type: "exit" }): Promise<void> {
@@ -108,8 +99,8 @@ export class Supervisor {
     const { id, record } = workload;
     const plan = planRestart({ ...record, endedAtMs: ending.atMs });
     const isUnhealthy = record.health === "unhealthy" && workload.spec.health.restarts;
-    const isOutOfMemory = ending.exitCode === EXIT_KILLED && workload.ranOutOfMemory;
-    const exitReason = isOutOfMemory ? OUT_OF_MEMORY : isUnhealthy ? "unhealthy" : undefined;
+    const oomReason = ending.exitCode === EXIT_KILLED ? workload.oomReason : undefined;
+    const exitReason = oomReason ?? (isUnhealthy ? "unhealthy" : undefined);
     const exit = exitReason ?? exitText(ending.exitCode);
     const exitCode = ending.exitCode ?? record.exitCode;
     const { failures } = plan;

@@ -104,8 +104,8 @@ export class Workload {
   version = 0;
   /** Latest proof of the workload's resource usage, if any. */
   proof?: WorkloadProof;
-  /** True if the kernel's OOM killer has killed a process of the current run. */
-  ranOutOfMemory = false;
+  /** Why the kernel's OOM killer has killed a process of the current run, if it has. */
+  oomReason: string | undefined;
   /** Number of times that its process has ended by itself since this agent's start. */
   crashes = 0;
   /** When its virtual machine began to boot, milliseconds since the epoch; absent unless this agent has started one. */
@@ -175,7 +175,7 @@ export class Workload {
   /** Enters the phase "running" with the given container, which was started or adopted. */
   run(container: ContainerInfo, record: WorkloadRecord): void {
     this.setTimer(undefined);
-    if (container.pid !== this.container?.pid) this.ranOutOfMemory = false;
+    if (container.pid !== this.container?.pid) this.oomReason = undefined;
     this.container = container;
     this.record = record;
     this.enter("running");

@@ -3,7 +3,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
-import { CGROUP_ROOT } from "../lib/mounts.ts";
+import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
@@ -37,7 +37,7 @@ export async function processOwners(owner: ProcessOwner): Promise<Set<string>> {
     ids.push(...await directories(`${hierarchy}/${namespace}`));
   }
   ids.push(...await directories(`${owner.runtimeStateRoot}/${namespace}`));
-  return new Set(ids);
+  return new Set(ids.filter((id) => id !== BACKUP_CGROUP));
 }
 
 /**

@@ -36,7 +36,9 @@ import { KeyedLock } from "../lib/locks.ts";
 import { TRIAL_ID } from "../network/contract.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
-import { withGuestOoms } from "../vm/oom_events.ts";
+import { MemoryCgroup } from "../memory/cgroup.ts";
+import { type ReportedEvent, withOomKills } from "../memory/oom_events.ts";
+import { OomKills } from "../memory/oom_kills.ts";
 import {
   type EngineContext,
   findContainer,
@@ -396,10 +398,12 @@ export class ContainerdEngine implements ContainerEngine {
 
   watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {
     const scope = AbortSignal.any([signal, this.#stopped.signal]);
-    return withGuestOoms((signal) => this.#taskEvents(signal), { vms: this.#context.vms, signal: scope });
+    const { client, vms } = this.#context;
+    const cgroups = new OomKills(MemoryCgroup.top().child(client.namespace));
+    return withOomKills((signal) => this.#taskEvents(signal), { cgroups, vms, signal: scope });
   }
 
-  async *#taskEvents(signal: AbortSignal): AsyncIterable<ContainerEvent> {
+  async *#taskEvents(signal: AbortSignal): AsyncIterable<ReportedEvent> {
     const { client, log } = this.#context;
     for await (const event of taskEvents(client, { signal, log })) {
       if (event.type === "resync") yield event;

@@ -292,16 +292,8 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     await using events = watch(engine);
     assert.deepEqual(await events.next(), { type: "resync" });
     await under.exhaustMemory(a);
-    // The `oom` and `exit` events can arrive in either order, because the kernel reports the out-of-memory kill only after it has
-    // killed the process.
-    const exitCodes: Partial<Record<ContainerEvent["type"], number>> = {};
-    while (!("oom" in exitCodes && "exit" in exitCodes)) {
-      const event = await events.next();
-      if (event.type !== "resync" && event.id === a) {
-        exitCodes[event.type] = event.type === "exit" ? event.exitCode : 0;
-      }
-    }
-    assert.equal(exitCodes.exit, 137);
+    assert.equal((await events.until("oom", a)).cause, "limit");
+    assert.equal((await events.until("exit", a)).exitCode, 137);
   },
 
   "a restart of containerd loses no container and notifies watchers": async (under) => {

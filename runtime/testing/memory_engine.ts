@@ -12,6 +12,7 @@ import {
   type GarbageReport,
   type LogOptions,
   type LogPart,
+  type OomCause,
   type ProcessSession,
   type RestartOptions,
 } from "../engine.ts";
@@ -412,12 +413,11 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     this.#used.set(id, metrics);
   }
 
-  /** Simulates an out-of-memory kill: an `oom` event, then an exit with 137. `isExitFirst` swaps them. */
-  oom(id: string, options: { isExitFirst?: boolean } = {}): void {
+  /** Simulates an out-of-memory kill: an `oom` event, then an exit with 137. */
+  oom(id: string, cause: OomCause = "limit"): void {
     this.#entry("end", id);
-    if (options.isExitFirst) this.exit(id, EXIT_KILLED);
-    this.#emit({ type: "oom", id });
-    if (!options.isExitFirst) this.exit(id, EXIT_KILLED);
+    this.#emit({ type: "oom", id, cause });
+    this.exit(id, EXIT_KILLED);
   }
 
   writeLog(id: string, text: string): void {

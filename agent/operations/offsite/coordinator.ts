@@ -30,6 +30,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
+import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, TargetRepository } from "./target_repository.ts";
 import { imageSnapshot, loadedVersions, type SavedImagesOptions, uploadImage } from "./saved_images.ts";
 import { savedRecords } from "./saved_records.ts";
@@ -54,7 +55,7 @@ const MAX_UPLOADS = 16;
 /** Maximum number of applications whose snapshots are taken at once. */
 const MAX_STAGED = 4;
 
-export interface CoordinatorOptions extends ClusterSources {
+export interface CoordinatorOptions extends ResticNode, ClusterSources {
   /** This node's directory for offsite backups. */
   dir: string;
   core: ClusterSources["core"] & Pick<ClusterCore, "arbiters">;
@@ -120,14 +121,18 @@ export class Coordinator implements AsyncDisposable {
   }
 
   async #attempt(signal: AbortSignal): Promise<SavedCluster> {
-    const { dir, offsiteRecords, scheduleClock } = this.#options;
+    const { dir, containerdNamespace, offsiteRecords, scheduleClock } = this.#options;
     offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
     const known = offsiteRecords.progress(settings.target);
     const beganMs = scheduleClock();
     let progress = known;
     try {
-      await using repository = await TargetRepository.open(settings.target, { dir, signal });
+      await using repository = await TargetRepository.open(settings.target, {
+        dir,
+        containerdNamespace,
+        signal,
+      });
       const part = duePart(known, beganMs);
       const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
       const written = await backUpCluster(this.#options, options);

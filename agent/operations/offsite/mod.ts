@@ -63,7 +63,7 @@ export function openOffsite(
   const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
     options;
   const { placer, scheduleClock, log } = options;
-  const { nodeName, dataDir, diskReserve } = options.config;
+  const { nodeName, dataDir, diskReserve, containerdNamespace } = options.config;
   const { core, events, recordSync, signal } = options.cluster;
   const { store: apps, volumes: appVolumes, urls } = options.apps;
   const dir = `${dataDir}/${OFFSITE_DIR}`;
@@ -73,6 +73,7 @@ export function openOffsite(
   const offsite = new Offsite({
     dataDir,
     dir,
+    containerdNamespace,
     offsiteRecords,
     volumes,
     volumeRecords,
@@ -81,6 +82,7 @@ export function openOffsite(
   });
   const uploader = new Uploader({
     dir,
+    containerdNamespace,
     diskReserve,
     manager,
     volumes,
@@ -94,6 +96,7 @@ export function openOffsite(
     nodeId,
     nodeName,
     dir,
+    containerdNamespace,
     core,
     records,
     offsiteRecords,
@@ -119,6 +122,7 @@ export function openOffsite(
     nodeId,
     nodeName,
     dir,
+    containerdNamespace,
     core,
     records,
     offsiteRecords,

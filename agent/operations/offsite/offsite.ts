@@ -14,12 +14,13 @@ import type { Restore } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
 import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
+import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
-export interface OffsiteOptions {
+export interface OffsiteOptions extends ResticNode {
   dataDir: string;
   /** This node's directory for offsite backups. */
   dir: string;
@@ -120,13 +121,17 @@ export class Offsite {
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
-      const { dir, offsiteRecords } = this.#options;
+      const { dir, containerdNamespace, offsiteRecords } = this.#options;
       const before = offsiteRecords.settings();
       if (before === undefined) return undefined;
       const ownership = newOwnership([before.owner, ...before.formerOwners]);
       await offsiteRecords.putSettings({ ...before, ...ownership });
       try {
-        await using repository = await TargetRepository.open(before.target, { dir, signal });
+        await using repository = await TargetRepository.open(before.target, {
+          dir,
+          containerdNamespace,
+          signal,
+        });
         await claimTarget(repository, { ownership, snapshots: await repository.list() });
       } catch (error) {
         return reasonOf(error);
@@ -170,7 +175,7 @@ export class Offsite {
 
   /** Finds the backup of a volume, given as for {@linkcode restore}, to read single files. Throws like {@linkcode openBackup}. */
   async openSnapshot(nameOrId: string, { atMs, signal }: BackupChoice): Promise<ReadableSnapshot> {
-    const { dir, volumeRecords } = this.#options;
+    const { dir, containerdNamespace, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
     const snapshots = await repository.list();
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
@@ -180,16 +185,20 @@ export class Offsite {
       volume: volume.name,
       atMs: Number(saved.atMs),
       async read(args, { onStdout, signal }) {
-        await using again = await TargetRepository.open(repository.target, { dir, signal });
+        await using again = await TargetRepository.open(repository.target, {
+          dir,
+          containerdNamespace,
+          signal,
+        });
         await again.read(args, onStdout);
       },
     };
   }
 
   #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
-    const { dir, offsiteRecords } = this.#options;
+    const { dir, containerdNamespace, offsiteRecords } = this.#options;
     const { target } = offsiteRecords.required(`restore volume "${volume.slice(0, 128)}"`);
-    return TargetRepository.open(target, { dir, signal });
+    return TargetRepository.open(target, { dir, containerdNamespace, signal });
   }
 
   async #findSaved(
@@ -224,6 +233,7 @@ export class Offsite {
     const fill = async (dir: string, signal?: AbortSignal) => {
       await using again = await TargetRepository.open(repository.target, {
         dir: this.#options.dir,
+        containerdNamespace: repository.containerdNamespace,
         signal: repository.signal,
       });
       using operation = this.#options.volumes.operations.begin(name, {
@@ -249,7 +259,7 @@ export class Offsite {
       signal: AbortSignal;
     },
   ): Promise<Pick<Settings, "target" | "owner" | "formerOwners">> {
-    const { dir, dataDir } = this.#options;
+    const { dir, containerdNamespace, dataDir } = this.#options;
     const { url } = target;
     const refuse = (reason: string) => targetError("precondition", { url, reason });
     const inUse = () =>
@@ -258,7 +268,7 @@ export class Offsite {
           "lets this one write there instead, which ends the backups of the other and deletes them as they expire",
       );
     if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);
-    await using repository = await TargetRepository.open(target, { dir, signal });
+    await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
     let { owner, formerOwners } = before ?? newOwnership([]);
     const snapshots = await repository.list().catch((error) => {
       if (!(error instanceof RuntimeError)) throw error;
@@ -275,7 +285,7 @@ export class Offsite {
       // Not interrupted by the client, because nobody would have the key of the new repository.
       await using creator = await TargetRepository.open(
         { ...target, hostKey: await repository.hostKey() },
-        { dir, signal: this.#options.signal },
+        { dir, containerdNamespace, signal: this.#options.signal },
       );
       await creator.create();
     } else {

@@ -22,6 +22,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await_images.ts";
+import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
@@ -31,7 +32,7 @@ import type { Target } from "./target.ts";
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
 const POLL_MS = 200;
 
-export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOptions {
+export interface RecoveryOptions extends ResticNode, SavedImagesOptions, RecoveredRecordsOptions {
   /** This node's directory for offsite backups. */
   dir: string;
   apps: AppStore;
@@ -96,14 +97,18 @@ export class Recovery {
   }
 
   async #recover(target: Target, options: RecoverOptions) {
-    const { dir, offsiteRecords, signal: stopping } = this.#options;
+    const { dir, containerdNamespace, offsiteRecords, signal: stopping } = this.#options;
     const begun = offsiteRecords.recovery;
     if (begun === undefined) this.#requireEmpty();
     const interrupted = new AbortController();
     const interrupt = () => interrupted.abort(options.signal.reason);
     options.signal.addEventListener("abort", interrupt);
     using scope = new AbortScope([stopping, interrupted.signal]);
-    await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
+    await using repository = await TargetRepository.open(target, {
+      dir,
+      containerdNamespace,
+      signal: scope.signal,
+    });
     const snapshots = await repository.list();
     const backups = backupsIn(snapshots);
     const resumed = backups.find(({ id }) => id === begun);

@@ -9,14 +9,15 @@ import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
+import { firstToDie } from "../../../runtime/memory/first_to_die.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
 import {
   confinedRestic,
-  firstToDie,
   FRUGAL_ENV,
   KILLED,
   makeDataDirectory,
+  type ResticNode,
 } from "../../storage/backups/restic.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
 import {
@@ -73,7 +74,7 @@ const MISSING = /does not exist|no such file|not found|\(404\)/i;
 const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
 const MAX_REASON_LENGTH = 300;
 
-export interface TargetRepositoryOptions {
+export interface TargetRepositoryOptions extends ResticNode {
   /** This node's directory for offsite backups. */
   dir: string;
   /** Ends all operations. */
@@ -97,10 +98,12 @@ export class TargetRepository implements AsyncDisposable {
   readonly workDir: string;
   readonly target: Target;
   readonly signal: AbortSignal;
+  readonly containerdNamespace: string | undefined;
   readonly #cacheDir: string;
   #hasRestic = false;
 
-  private constructor(target: Target, { dir, signal }: TargetRepositoryOptions) {
+  private constructor(target: Target, { dir, signal, containerdNamespace }: TargetRepositoryOptions) {
+    this.containerdNamespace = containerdNamespace;
     this.target = target;
     this.signal = signal;
     this.workDir = `${dir}/tmp/${crypto.randomUUID()}`;
@@ -302,7 +305,7 @@ export class TargetRepository implements AsyncDisposable {
       if (!this.#hasRestic) await requireRestic();
       this.#hasRestic = true;
       const { code, stdout, signal: endedBy } = await runCommand({
-        ...firstToDie(confined),
+        ...firstToDie(confined, this.containerdNamespace),
         env: {
           ...outboundEnvironment(),
           ...credentials,

@@ -23,7 +23,7 @@ import {
 import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
 import { isSnapshot } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
-import { Restic } from "../../storage/backups/restic.ts";
+import { Restic, type ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupWith } from "../../spec/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
@@ -35,7 +35,7 @@ import { UploadProgress } from "./upload_progress.ts";
 /** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
 const NEWEST_FILE = "newest.json";
 
-export interface UploaderOptions extends StagingOptions, BackupNode {
+export interface UploaderOptions extends ResticNode, StagingOptions, BackupNode {
   manager: BackupNode["manager"] & Pick<WorkloadManager, "list">;
   apps: Pick<AppStore, "adopted">;
   offsiteRecords: Pick<OffsiteRecords, "required" | "requireConfirmed" | "settings" | "listen">;
@@ -140,12 +140,16 @@ export class Uploader implements AsyncDisposable {
     if (!isLabel(label)) {
       throw new RuntimeError("invalid", "Cannot take part in the backup: its label is malformed");
     }
-    const { dir, diskReserve, offsiteRecords } = this.#options;
+    const { dir, containerdNamespace, diskReserve, offsiteRecords } = this.#options;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {
       offsiteRecords.requireConfirmed("take part in the backup");
       const { target } = offsiteRecords.required("take part in the backup");
-      await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
+      await using repository = await TargetRepository.open(target, {
+        dir,
+        containerdNamespace,
+        signal: scope.signal,
+      });
       const staging = await Staging.open(repository, { dir, diskReserve });
       if (this.#staged.label !== label) {
         this.#staged = { label, volumes: new Map(), progress: new UploadProgress() };
@@ -249,7 +253,7 @@ class Staging {
   #newest = new Map<string, VolumeBackup>();
 
   private constructor(
-    { target: { url, recoveryKey } }: TargetRepository,
+    { target: { url, recoveryKey }, containerdNamespace }: TargetRepository,
     { dir, diskReserve }: StagingOptions,
   ) {
     const repository = `offsite@${
@@ -257,7 +261,7 @@ class Staging {
     }`;
     this.#dir = dir;
     this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
-    this.restic = new Restic(`${dir}/staging/cache`);
+    this.restic = new Restic(`${dir}/staging/cache`, { containerdNamespace });
     this.path = `${this.#store.dir}/${repository}`;
     this.access = { repository, files: this.#store.files(repository), password: recoveryKey };
   }

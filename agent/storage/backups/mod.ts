@@ -45,10 +45,12 @@ export interface BackupStorage {
 }
 
 /** Opens the repositories on this node, and removes what an interrupted upload has left there. */
-export async function openBackupStorage({ dataDir, diskReserve }: AgentConfig): Promise<BackupStorage> {
+export async function openBackupStorage(
+  { dataDir, diskReserve, containerdNamespace }: AgentConfig,
+): Promise<BackupStorage> {
   const repositoryStore = new RepositoryStore(`${dataDir}/${BACKUPS_DIR}`, { reserve: diskReserve });
   await repositoryStore.clean();
-  return { restic: new Restic(`${dataDir}/${CACHE_DIR}`), repositoryStore };
+  return { restic: new Restic(`${dataDir}/${CACHE_DIR}`, { containerdNamespace }), repositoryStore };
 }
 
 export interface NodeBackupsOptions {

@@ -2,6 +2,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
+import { firstToDie } from "../../../runtime/memory/first_to_die.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "./limits.ts";
@@ -35,6 +36,12 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
 export const FRUGAL_ENV = { GOMAXPROCS: "2", GOGC: "20" };
 /** Reason of a failure if another program than the agent has killed restic. */
 export const KILLED = "restic was killed, probably because this node's memory was full";
+
+/** The node on which restic runs. */
+export interface ResticNode {
+  /** Namespace of the containers whose memory limit restic shares; absent outside of an agent. */
+  containerdNamespace?: string;
+}
 
 export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "onStdout"> {
   /** Name of the repository. Each repository has its own cache directory. */
@@ -76,10 +83,15 @@ export interface ReadableSnapshot {
 export class Restic {
   readonly #cacheDir: string;
   readonly #run: RunCommand;
+  readonly #containerdNamespace: string | undefined;
   #isInstalled = false;
 
   /** `cacheDir` is the directory of restic's cache, which can be deleted at any time. */
-  constructor(cacheDir: string, run: RunCommand = runCommand) {
+  constructor(
+    cacheDir: string,
+    { run = runCommand, containerdNamespace }: ResticNode & { run?: RunCommand } = {},
+  ) {
+    this.#containerdNamespace = containerdNamespace;
     this.#cacheDir = cacheDir;
     this.#run = run;
   }
@@ -120,7 +132,7 @@ export class Restic {
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr, signal: endedBy } = await this.#run({
-      ...firstToDie(confined),
+      ...firstToDie(confined, this.#containerdNamespace),
       onStdout: options.onStdout,
       env: {
         RESTIC_REPOSITORY: gateway.url,
@@ -165,11 +177,6 @@ export class Restic {
     volumeOf(repository);
     return `${this.#cacheDir}/${repository}`;
   }
-}
-
-/** Returns a command that the kernel ends before any workload when memory is full. Otherwise it would inherit the agent's protection. */
-export function firstToDie({ program, args }: Command): Command {
-  return { program: "choom", args: ["--adjust", "1000", "--", program, ...args] };
 }
 
 /** Returns a command that runs restic with only its cache and the files of `access`. */

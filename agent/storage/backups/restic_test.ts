@@ -28,7 +28,7 @@ Deno.test("cached snapshots are forgotten, also beside the cache of an earlier r
 Deno.test("names from other nodes become neither options of restic nor paths", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-restic-" });
   try {
-    const restic = new Restic(`${dir}/cache`, () => assert.fail("restic has run"));
+    const restic = new Restic(`${dir}/cache`, { run: () => assert.fail("restic has run") });
     const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
     const run = { repository: REPOSITORY, files, password: "secret" }, invalid = { code: "invalid" };
     await assert.rejects(restic.sizeOf("--help", run), invalid);
@@ -49,12 +49,14 @@ Deno.test("a range is served with its length, and one beyond the end of its file
     await files.write({ type: "data", name, size: pack.length }, ReadableStream.from([pack]));
     // Stands in for restic, because the installed one may be too old to check the length.
     const read = (from: number, end: number) =>
-      new Restic(`${dir}/cache`, async ({ env, signal }) => {
-        const url = `${env?.RESTIC_REPOSITORY.replace("rest:", "")}data/${name}`;
-        const response = await fetch(url, { headers: { range: `bytes=${from}-${end - 1}` }, signal });
-        assert.deepEqual(await response.bytes(), pack.slice(from, end));
-        assert.equal(response.headers.get("content-length"), String(end - from));
-        return { code: 0, stdout: "", stderr: "" };
+      new Restic(`${dir}/cache`, {
+        async run({ env, signal }) {
+          const url = `${env?.RESTIC_REPOSITORY.replace("rest:", "")}data/${name}`;
+          const response = await fetch(url, { headers: { range: `bytes=${from}-${end - 1}` }, signal });
+          assert.deepEqual(await response.bytes(), pack.slice(from, end));
+          assert.equal(response.headers.get("content-length"), String(end - from));
+          return { code: 0, stdout: "", stderr: "" };
+        },
       }).run(["restore"], { repository: REPOSITORY, files, password: "secret" });
     await read(0, 1);
     await read(7, pack.length);
@@ -71,9 +73,11 @@ Deno.test("restic is the first to die when memory is full, and the error says so
   try {
     const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
     const runInstead = (script: string) =>
-      new Restic(`${dir}/cache`, ({ args, ...request }) => {
-        const wrapper = args.slice(0, args.indexOf("--") + 1);
-        return runCommand({ ...request, args: [...wrapper, "sh", "-c", script] });
+      new Restic(`${dir}/cache`, {
+        run({ args, ...request }) {
+          const wrapper = args.slice(0, args.indexOf("--") + 1);
+          return runCommand({ ...request, args: [...wrapper, "sh", "-c", script] });
+        },
       }).run(["backup"], { repository: REPOSITORY, files, password: "secret" });
     assert.equal((await runInstead("cat /proc/self/oom_score_adj")).output, "1000\n");
     await assert.rejects(

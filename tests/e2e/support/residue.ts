@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import { BACKUP_CGROUP } from "../../../runtime/lib/mounts.ts";
 import type { LiveAgent } from "./live_agent.ts";
 
 /** Resources of an agent on the machine: counts and names that must return to their initial values. */
@@ -61,11 +62,13 @@ function pidsWith(matches: (args: string[]) => boolean): number[] {
   });
 }
 
-/** Returns the cgroups below the namespace's, in every hierarchy. */
+/** Returns the cgroups of containers, in every hierarchy. */
 function cgroups(namespace: string): string[] {
   const roots = ["/sys/fs/cgroup", ...entries("/sys/fs/cgroup").map((name) => `/sys/fs/cgroup/${name}`)];
   return roots.flatMap((root) =>
-    [...directories(`${root}/${namespace}`)].map((name) => `${root}/${namespace}/${name}`)
+    [...directories(`${root}/${namespace}`)].filter((name) => name !== BACKUP_CGROUP).map((name) =>
+      `${root}/${namespace}/${name}`
+    )
   );
 }
 

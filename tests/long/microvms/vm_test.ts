@@ -220,7 +220,7 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     try {
       await events.next();
       assert.equal((await run("dd if=/dev/zero of=/dev/null bs=150M count=1")).code, 137);
-      assert.deepEqual((await events.next()).value, { type: "oom", id });
+      assert.deepEqual((await events.next()).value, { type: "oom", id, cause: "limit" });
     } finally {
       await events.return!();
     }

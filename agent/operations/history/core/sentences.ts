@@ -4,6 +4,7 @@ import {
   type StoredIncident,
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { OOM_REASONS } from "../../../spec/resources.ts";
 import { MIN_MERGED, someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
 
@@ -50,7 +51,9 @@ function describe(unordered: readonly StoredIncident[], nowMs: number): Incident
   return {
     application: first.name || first.subject,
     services: affected.map(({ service }) => service).filter(Boolean),
-    kind: first.kind === "crash" && first.reason === OUT_OF_MEMORY ? "out-of-memory" : first.kind,
+    kind: first.kind === "crash" && Object.values<string>(OOM_REASONS).includes(first.reason)
+      ? "out-of-memory"
+      : first.kind,
     node: first.node,
     startedAtMs: BigInt(Math.round(first.startedAtMs)),
     endedAtMs: BigInt(isOver ? Math.round(Math.max(...parts.map(({ endedAtMs }) => endedAtMs))) : 0),
@@ -64,8 +67,6 @@ function describe(unordered: readonly StoredIncident[], nowMs: number): Incident
   };
 }
 
-const OUT_OF_MEMORY = "out of memory";
-
 /** Reports whether a crash or a failed check was already there when an agent first looked. */
 function mayBeOlder(part: StoredIncident): boolean {
   return part.visibility === Visibility.NONE && !isAboutNode(part);
@@ -77,7 +78,10 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
   switch (kind) {
     case "crash": {
       if (count > 1) return `${who} crashed ${count} times, the last time on node ${node}: ${reason}.`;
-      return reason === OUT_OF_MEMORY
+      if (reason === OOM_REASONS.node) {
+        return `${who} was killed because the memory of node ${node} was full.`;
+      }
+      return reason === OOM_REASONS.limit
         ? `${who} ran out of memory on node ${node} and was killed.`
         : `${who} crashed on node ${node}: ${reason}.`;
     }

@@ -1,0 +1,106 @@
+/**
+ * The memory of a node's containers as a whole: how much is left for them, their common limit, and why the kernel has killed one.
+ *
+ * Before the kernel of a full machine kills a process, it evicts the code of all programs, which then hardly run. A limit on the
+ * containers' parent cgroup makes it kill one of them earlier. The agent, the proxy and the storage daemons are outside of that cgroup.
+ */
+import { existsSync } from "node:fs";
+import { sumOf } from "../container/usage.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
+import { nextTick } from "../lib/ticks.ts";
+import { type CgroupMemory, MemoryCgroup } from "./cgroup.ts";
+
+const MIB = 2 ** 20;
+/** Memory that the containers leave for the code of all other programs. */
+const CODE_BYTES = 64 * MIB;
+/** Memory of other programs that does not count as free even with swap, so that the node's daemons are not pushed there. */
+const RESIDENT_BYTES = 256 * MIB;
+/** Distance that a falling limit keeps from the containers' use, for their own code and for what they allocate meanwhile. */
+const MARGIN_BYTES = 32 * MIB;
+/** Smallest change of the limit that is written. */
+const STEP_BYTES = 4 * MIB;
+const INTERVAL_MS = 2_000;
+
+/** The memory of all containers of a node. */
+export interface ContainersMemory extends CgroupMemory {
+  /** What they can take in addition. Negative if the code of other programs is short of memory. */
+  freeBytes: number;
+}
+
+/** Measures and limits the memory of the containers of a containerd namespace. Docker and other nodes count as other programs. */
+export class NodeMemory {
+  readonly #top: MemoryCgroup;
+  readonly #containers: MemoryCgroup;
+  readonly #meminfoFile: string;
+  readonly #zfsFile: string | undefined;
+
+  /** `root` is the directory with `proc` and `sys`; for tests. */
+  constructor(namespace: string, root = "") {
+    this.#top = MemoryCgroup.top(root + CGROUP_ROOT);
+    this.#containers = this.#top.child(namespace);
+    this.#meminfoFile = `${root}/proc/meminfo`;
+    const zfsFile = `${root}/proc/spl/kstat/zfs/arcstats`;
+    this.#zfsFile = existsSync(zfsFile) ? zfsFile : undefined;
+  }
+
+  /** Reads the kernel's counters. Throws Deno's errors. */
+  measure(): ContainersMemory {
+    const meminfo = Deno.readTextFileSync(this.#meminfoFile);
+    const bytesOf = (name: string) => 1024 * sumOf(meminfo, new RegExp(`^${name}: +(\\d+)`, "gm"));
+    const kernelCacheBytes = bytesOf("SReclaimable");
+    const containers = this.#containers.measure(kernelCacheBytes);
+    const swappableBytes = Math.max(0, bytesOf("AnonPages") - containers.anonymousBytes - RESIDENT_BYTES);
+    const inMachine = bytesOf("MemAvailable") + Math.min(bytesOf("SwapFree"), swappableBytes) +
+      this.#zfsCacheBytes();
+    const topLimit = this.#top.limitBytes();
+    // The machine's figure says nothing about the kernel's caches in a small part of it, so none count as free there.
+    const inTop = topLimit === Infinity ? Infinity : topLimit - this.#top.measure(0).usedBytes;
+    return { ...containers, freeBytes: Math.min(inMachine, inTop) - CODE_BYTES };
+  }
+
+  /** Sets the containers' limit to what they use and what is free. It never falls so far that this would kill. Throws Deno's errors. */
+  async adjustLimit(): Promise<void> {
+    const { usedBytes, dirtyBytes, freeBytes } = this.measure();
+    const limitBytes = this.#containers.limitBytes();
+    // The margin never raises the limit, or a slow leak would push it up step by step.
+    const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
+    const wantedBytes = Math.max(leastBytes, usedBytes + freeBytes);
+    if (Math.abs(wantedBytes - limitBytes) >= STEP_BYTES) await this.#setLimit(wantedBytes);
+  }
+
+  /** Keeps adjusting the limit. Disposal lifts it, because a limit that no agent raises could kill on a machine with free memory. */
+  limitContainers(log: Log): AsyncDisposable {
+    const closing = new AbortController();
+    let lastReason: string | undefined;
+    const warn = (error: unknown) => {
+      const reason = reasonOf(error);
+      if (reason !== lastReason) log.warn("cannot change the memory limit of all containers", { reason });
+      lastReason = reason;
+    };
+    const running = (async () => {
+      do await this.adjustLimit().catch(warn); while (await nextTick(INTERVAL_MS, closing.signal));
+      await this.#setLimit(Infinity).catch(warn);
+    })();
+    return {
+      [Symbol.asyncDispose]() {
+        closing.abort();
+        return running;
+      },
+    };
+  }
+
+  async #setLimit(bytes: number): Promise<void> {
+    // The first container creates the cgroup.
+    await this.#containers.setLimit(bytes).catch(ignoreMissing);
+  }
+
+  /** Returns the cache that ZFS gives up on demand, which `MemAvailable` omits. */
+  #zfsCacheBytes(): number {
+    if (this.#zfsFile === undefined) return 0;
+    const stats = Deno.readTextFileSync(this.#zfsFile);
+    return Math.max(0, sumOf(stats, /^size +\d+ +(\d+)/gm) - sumOf(stats, /^c_min +\d+ +(\d+)/gm));
+  }
+}

@@ -1,0 +1,46 @@
+import { statSync } from "node:fs";
+import { valueOf } from "../container/usage.ts";
+import type { OomCause } from "../engine.ts";
+import type { MemoryCgroup } from "./cgroup.ts";
+
+/** Maximum number of containers whose kills are remembered; beyond it, those of the oldest are forgotten. */
+const MAX_KNOWN = 4_096;
+/** Size of the largest allocation for which the kernel kills, with pages of 64 KiB. A cgroup's peak can stay that far below its limit. */
+const ALLOCATION_BYTES = 512 << 10;
+
+interface Counters {
+  /** Tells the runs of a container apart, each of which has a new cgroup. */
+  inode: number;
+  kills: number;
+  /** How often the container's own limit has left it without memory; only with cgroups v2. */
+  ownOoms: number;
+}
+
+/** Finds out from the cgroups of containers whether the kernel has killed one of their processes for lack of memory, and why. */
+export class OomKills {
+  readonly #known = new Map<string, Counters>();
+
+  constructor(private readonly containers: MemoryCgroup) {}
+
+  /** Returns the cause if a process of the container was killed since the last call. Its task must still exist. */
+  take(id: string): OomCause | undefined {
+    const cgroup = this.containers.child(id);
+    const inode = statSync(cgroup.dir, { throwIfNoEntry: false })?.ino ?? 0;
+    const events = cgroup.read(cgroup.isUnified ? "events" : "oom_control");
+    const now = { inode, kills: valueOf(events, "oom_kill"), ownOoms: valueOf(events, "oom") };
+    const known = this.#known.get(id);
+    const before = known?.inode === inode ? known : { kills: 0, ownOoms: 0 };
+    if (now.kills <= before.kills) return undefined;
+    this.#known.set(id, now);
+    if (this.#known.size > MAX_KNOWN) this.#known.delete(this.#known.keys().next().value!);
+    const isOwn = cgroup.isUnified ? now.ownOoms > before.ownOoms : this.#hasFilledLimit(cgroup);
+    return isOwn ? "limit" : "node";
+  }
+
+  /** cgroups v1 count no causes. A peak at the limit may stem from cached files, so the others must also have left that much room. */
+  #hasFilledLimit(cgroup: MemoryCgroup): boolean {
+    const othersBytes = this.containers.measure().usedBytes - cgroup.measure().usedBytes;
+    const peakBytes = Number(cgroup.read("max_usage_in_bytes")) + ALLOCATION_BYTES;
+    return cgroup.limitBytes() <= Math.min(peakBytes, this.containers.limitBytes() - othersBytes);
+  }
+}
