@@ -12,6 +12,7 @@ import type { ClusterWing } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
 import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
+import { overlap } from "../spec/ports.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -67,7 +68,7 @@ export interface NetworkOptions {
   runtimeCheck: { readonly failure: string | undefined };
   addresses: { read: EntryOptions["machineNetwork"] };
   /** `onChange` publishes this node's state. */
-  later: { onChange: () => void };
+  later: { onChange: () => void } & Pick<EntryOptions, "isHome" | "hasRollout">;
 }
 
 export interface NetworkWing {
@@ -169,6 +170,13 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       isHealthy: () =>
         (options.runtimeCheck.failure ?? tunnel?.failure ?? proxy.failure) === undefined &&
         !cluster.core.reads.conditions(nodeId).includes("disk"),
+      isHome: options.later.isHome,
+      hasRollout: options.later.hasRollout,
+      startsHere: (port) =>
+        manager.list().some(({ phase, health, spec }) =>
+          (phase === "starting" || phase === "backing-off" || health?.status === "starting") &&
+          spec.published.some((each) => overlap(each, port))
+        ),
       tunnel,
       machineNetwork: () => options.addresses.read(),
       publish: options.later.onChange,

@@ -72,6 +72,11 @@ export class LaterWings {
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
     this.#apps?.isRollingOut(id, replica) ?? false;
+  readonly hasRollout = () => this.#apps?.hasRollout ?? false;
+  readonly isHome = () =>
+    this.opened.wings?.storage.registers.records.homes.all().some(({ nodeId }) =>
+      nodeId === this.#node.nodeId
+    ) ?? false;
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;
   readonly routes = (own: OwnRoutes): RouteUpdate => ({

@@ -15,7 +15,7 @@ const [IPV4, IPV6, FORMER] = ["10.77.0.100", "fd77::100", "10.77.0.99"];
 const CLIENT = 3;
 const DOMAIN = "shop.example.org";
 
-/** Echoes at the published port 7 of TCP and UDP on each node, and at port 8 on n3. */
+/** Echoes at the published port 7 of TCP and UDP on each node, and at port 8 on n3. Port 9 keeps n3 from attracting the addresses. */
 const COMPOSE = `
 services:
   echo:
@@ -30,6 +30,11 @@ services:
     stop_signal: SIGKILL
     deploy: { placement: { constraints: [node.hostname == n3] } }
     ports: ["8:8"]
+  counterweight:
+    image: test/socat:1
+    stop_signal: SIGKILL
+    deploy: { mode: global, placement: { constraints: [node.hostname != n3] } }
+    ports: ["9:8080"]
 `;
 
 /** Starts BIND with a zone that a key may update. Returns the documented program with that server and key. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { LONE_LIFETIME_S } from "../../agent/network/entry/core/limits.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { SEED } from "../support/seed.ts";
-import { EntryWorld, type Machine } from "./entry_world.ts";
+import { EntryWorld, type Machine, type Service } from "./entry_world.ts";
 
 const SEEDS = Number(Deno.env.get("HYPERCORE_ENTRY_SEEDS") ?? 3);
 /** Time for the failure detection, a slow call of the program and its repetition, milliseconds. */
@@ -41,6 +41,9 @@ const TROUBLES: Record<string, (world: EntryWorld, service: Machine) => Partial<
   "small frames": ({ nowMs }) => ({ smallFramesMs: nowMs }),
 };
 const WELL: Partial<Machine> = { router: "answered", cutFrom: [], smallFramesMs: Infinity };
+
+/** Time in which the address follows a service, milliseconds. */
+const FOLLOW_MS = 35_000;
 
 /** Returns the machines without the address, the next in line first. */
 function standbys({ machines, target }: EntryWorld): Machine[] {
@@ -101,6 +104,8 @@ Deno.test("after overlapping faults of any length there is one holder again", ()
     }
     world.loss = 0.05;
     for (let round = 0; round < 5; round++) {
+      const front = round % 2 === 1 ? machines[random.int(machines.length)] : undefined;
+      world.services = front ? [{ port: 443, on: [front] }] : [];
       const active = new Map<Machine, Fault>();
       for (let change = 0; change < 12; change++) {
         const machine = machines[random.int(machines.length)], fault = active.get(machine);
@@ -110,7 +115,8 @@ Deno.test("after overlapping faults of any length there is one holder again", ()
       }
       for (const [machine, fault] of active) fault.end(world, machine);
       world.run(SETTLE_MS);
-      assertSettled(world, machines, `${what}, round ${round}`);
+      const holder = assertSettled(world, machines, `${what}, round ${round}`);
+      assert.equal(holder.id, (front ?? holder).id, `${what}, round ${round}`);
     }
   }, [2, 3, 5, 1, 4, 6]);
 });
@@ -250,6 +256,7 @@ Deno.test("the address stays on a LAN that loses a fifth of its packets", () => 
 
 Deno.test("the address stays through restarts of agents, unless the machine dies meanwhile", () => {
   forSeeds((world, what) => {
+    world.services = [{ port: 443, on: [world.target!] }, { port: 25, on: standbys(world) }];
     world.moves = world.longestGapMs = 0;
     for (const machine of world.machines) {
       world.stop(machine);
@@ -296,4 +303,127 @@ Deno.test("no node takes an address while a stranger answers for it", () => {
   world.hasStranger = true;
   world.run(20_000);
   assert.deepEqual([world.having.length, problems().length], [1, 1]);
+});
+
+/** Asserts that only `holder` has the address, and how often that has moved since the last call. */
+function assertHeld(
+  world: EntryWorld,
+  { holder, moves, what }: { holder: Machine; moves: number; what: string },
+): void {
+  assert.deepEqual([world.having.map(({ id }) => id), world.moves], [[holder.id], moves], what);
+  world.moves = 0;
+}
+
+Deno.test("the address follows a failover and the return with at most three moves", () => {
+  forSeeds((world, seed) => {
+    const { random, machines } = world;
+    const home = Object.assign(machines[random.int(machines.length)], { isHome: true });
+    const others = machines.filter((each) => each !== home);
+    for (const [name, { begin, end, maxGapMs }] of Object.entries(FAULTS)) {
+      const what = `${seed}, ${name}`;
+      const services = [25, 443, 2222, 8080, 9000].filter(() => random.int(4) > 0).map((port): Service => ({
+        port,
+        on: [home],
+      }));
+      world.services = services;
+      world.run(FOLLOW_MS);
+      world.moves = world.longestGapMs = 0;
+      begin(world, home);
+      for (const service of services) service.outage = "switching";
+      for (const service of services) {
+        world.run(random.int(24_000));
+        Object.assign(service, { on: [others[random.int(others.length)]], outage: undefined });
+      }
+      world.run(SETTLE_MS);
+      const { id } = world.target!;
+      assert.deepEqual(world.having.map(({ id }) => id), [id], what);
+      const served = ({ id }: Machine) => services.filter(({ on }) => on[0].id === id).length;
+      const web = services.find(({ port }) => port === 443);
+      if (web !== undefined) assert.equal(id, web.on[0].id, what);
+      else assert.equal(served(world.target!), Math.max(...others.map(served)), what);
+      end(world, home);
+      for (const service of services) {
+        world.run(random.int(45_000));
+        service.on = [home];
+      }
+      world.run(2 * FOLLOW_MS);
+      assert.deepEqual(world.having.map(({ id }) => id), [home.id], what);
+      assert.ok(world.moves <= 3, `${what}: ${world.moves} moves`);
+      assert.ok(world.longestGapMs <= maxGapMs, `${what}: a gap of ${world.longestGapMs} ms`);
+    }
+  }, [3, 4, 5]);
+});
+
+Deno.test("address and program follow after 30 s without a rollout, and stay in a tie", () => {
+  forSeeds((world, what) => {
+    const first = world.target!;
+    const [mail, web, twin] = standbys(world);
+    world.moves = world.longestGapMs = 0;
+    world.services = [{ port: 25, on: [mail] }, { port: 993, on: [mail] }, { port: 80, on: [web, twin] }];
+    for (const [isRollingOut, forMs] of [[false, 29_000], [true, 60_000], [false, 29_000]] as const) {
+      world.isRollingOut = isRollingOut;
+      world.run(forMs);
+      assertHeld(world, { holder: first, moves: 0, what });
+    }
+    world.run(3_000);
+    assertHeld(world, { holder: web, moves: 1, what });
+    assert.notEqual(web.agent!.command.standing.term, undefined, what);
+    world.services = [{ port: 80, on: world.machines }];
+    world.run(2 * FOLLOW_MS);
+    assertHeld(world, { holder: web, moves: 0, what });
+    twin.isHome = true;
+    world.run(FOLLOW_MS);
+    assertHeld(world, { holder: twin, moves: 1, what });
+    assert.equal(world.longestGapMs, 0, what);
+  }, [4]);
+});
+
+Deno.test("the address does not follow a service to a node that would serve worse", () => {
+  forSeeds((world, seed) => {
+    const holder = world.target!;
+    const web = standbys(world).at(-1)!;
+    for (const machine of world.machines) machine.workloads = 0; // so that only the LAN shows a cut
+    const troubles: Partial<Machine>[] = [{ isCordoned: true }, { router: "silent" }, { cutFrom: [holder] }, {
+      refusesAddress: true,
+    }];
+    world.services = [{ port: 443, on: [web] }];
+    world.moves = world.longestGapMs = 0;
+    for (const trouble of troubles) {
+      Object.assign(web, WELL, { isCordoned: false }, trouble);
+      world.run(2 * FOLLOW_MS);
+      assertHeld(world, { holder, moves: 0, what: `${seed}, ${Object.keys(trouble)}` });
+    }
+    assert.equal(world.longestGapMs, 0, seed);
+  }, [3]);
+});
+
+Deno.test("a service that crashes in a loop neither shakes nor blocks the address", () => {
+  forSeeds((world, what) => {
+    const [mail, web] = standbys(world);
+    const crashing: Service = { port: 443, on: [web] };
+    const crash = ({ upMs, downMs }: { upMs: number; downMs: number }) => {
+      for (let round = 0; round < 3; round++) {
+        crashing.outage = undefined;
+        world.run(upMs);
+        crashing.outage = "crashed";
+        world.run(downMs);
+      }
+    };
+    world.services = [crashing, { port: 25, on: [mail] }];
+    world.moves = 0;
+    crash({ upMs: 10_000, downMs: 8_000 });
+    assertHeld(world, { holder: mail, moves: 1, what });
+    crash({ upMs: FOLLOW_MS, downMs: 60_000 });
+    assertHeld(world, { holder: web, moves: 1, what });
+  }, [3]);
+});
+
+Deno.test("nodes that disagree about a service's place do not fight over the address", () => {
+  forSeeds((world, what) => {
+    const rivals = standbys(world);
+    for (const machine of rivals) machine.believes = [{ port: 443, on: [machine] }];
+    world.moves = 0;
+    world.run(4 * FOLLOW_MS);
+    assertHeld(world, { holder: rivals[0], moves: 1, what });
+  }, [3]);
 });

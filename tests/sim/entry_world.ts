@@ -1,5 +1,7 @@
 // The shipping cores of the way in, on a simulated LAN with a client, a delayed gossip and a slow name server.
+import type { ServedPort } from "../../agent/cluster/state/route_set.ts";
 import { AddressCore, type AddressEffect } from "../../agent/network/entry/core/address_core.ts";
+import { affinityOf, awaitsService } from "../../agent/network/entry/core/affinity.ts";
 import { CommandCore } from "../../agent/network/entry/core/command_core.ts";
 import {
   type Ballot,
@@ -8,8 +10,14 @@ import {
   isHandingOver,
   type Standing,
 } from "../../agent/network/entry/core/election.ts";
-import { COMMAND_TIMEOUT_MS, HAND_OVER_MS, TICK_MS } from "../../agent/network/entry/core/limits.ts";
+import {
+  AFFINITY_MS,
+  COMMAND_TIMEOUT_MS,
+  HAND_OVER_MS,
+  TICK_MS,
+} from "../../agent/network/entry/core/limits.ts";
 import { NodeReach } from "../../agent/network/entry/core/node_reach.ts";
+import { tcpPort } from "../../agent/spec/ports.ts";
 import type { Random } from "../../gossip/random.ts";
 import type { RouterAnswer } from "../../runtime/network/floating/contract.ts";
 
@@ -25,6 +33,15 @@ const START_MS = 2_000;
 const CLIENT_CACHE_MS = 20_000;
 
 type Subject = "address" | "command";
+
+/** A service with a published port. */
+export interface Service {
+  port: number;
+  /** The machines with its replicas. */
+  on: readonly Machine[];
+  /** Absent while it serves. */
+  outage?: "switching" | "crashed";
+}
 
 /** What an agent knows of another node. */
 interface Known extends Record<Subject, Standing> {
@@ -42,6 +59,8 @@ interface Agent {
   tunnelProbeMs: number;
   known: Map<Machine, Known>;
   answers: string[];
+  /** Its last look at the services. */
+  view?: { ports: ServedPort[]; affinities: Record<Subject, number>; atMs: number };
   servesMs: number;
   tickMs: number;
   /** Set while it hands over before its stop. */
@@ -58,6 +77,11 @@ export class Machine {
   noticesCable = false;
   isFrozen = false;
   isCordoned = false;
+  isHome = false;
+  /** The services as it sees them, if that is not as they are. */
+  believes?: readonly Service[];
+  /** Whether its kernel refuses the address. */
+  refusesAddress = false;
   /** Machines hear each other's gossip only within a side. The LAN is not affected. */
   side = 0;
   router: RouterAnswer = "answered";
@@ -75,6 +99,8 @@ export class Machine {
 export class EntryWorld {
   nowMs = 0;
   readonly machines: Machine[];
+  services: readonly Service[] = [];
+  isRollingOut = false;
   /** The ids that the last call of the program has written. */
   records = "";
   /** Longest time for which the client's packets have reached no machine with the address; set it to 0 to begin anew. */
@@ -152,11 +178,15 @@ export class EntryWorld {
 
   #tick(machine: Machine, agent: Agent): void {
     agent.tickMs = this.nowMs + TICK_MS;
+    if (this.nowMs - (agent.view?.atMs ?? -Infinity) >= AFFINITY_MS) this.#lookAtServices(machine, agent);
     const ballots = { address: this.#ballot(machine, "address"), command: this.#ballot(machine, "command") };
     this.#probePaths(machine, ballots.address);
     const link = machine.noticesCable && !machine.isPlugged ? { problem: "no link" } : { mac: machine.id };
     const lan = { link, answers: agent.answers.splice(0) };
-    for (const effect of agent.address.tick(this.nowMs, ballots.address, lan)) this.#perform(machine, effect);
+    const effects = agent.address.tick(this.nowMs, ballots.address, lan);
+    if (machine.refusesAddress && effects.some(({ kind }) => kind === "assign")) {
+      agent.address.assignFailed(this.nowMs, "refused");
+    } else for (const effect of effects) this.#perform(machine, effect);
     const takesClients = ballots.command.fitness === FITNESS.ready;
     const others = ballots.command.others.filter(({ isLive }) => isLive).map(({ id }) => id)
       .filter((id) => [...agent.known].some(([other, known]) => other.id === id && known.takesClients));
@@ -177,15 +207,38 @@ export class EntryWorld {
       (["address", "command"] as const).every((each) => !isHandingOver(standings[each], ballots[each])));
     if (hasLeft) machine.agent = undefined;
     const heardMs = this.nowMs;
+    const sent = { takesClients, hasLeft, heardMs, ...standings };
     for (const other of this.machines.filter((other) => this.#reaches(machine, other))) {
       const receiver = other.agent;
       this.#later(STEP_MS + this.random.int(400), () => {
         if (other.isFrozen || heardMs < (receiver?.known.get(machine)?.heardMs ?? 0)) return;
         const isLost = Math.min(machine.smallFramesMs, other.smallFramesMs) <= heardMs;
-        const state = isLost ? receiver?.known.get(machine) : { ...standings, takesClients };
+        const state = isLost ? receiver?.known.get(machine) : sent;
         if (state !== undefined) receiver?.known.set(machine, { ...state, hasLeft, heardMs });
       });
     }
+  }
+
+  #lookAtServices(machine: Machine, agent: Agent): void {
+    const services = machine.believes ?? this.services;
+    const ports = services.map(({ port, on, outage }): ServedPort => ({
+      containerPort: port,
+      hasProxyProtocol: false,
+      isSwitching: outage !== "crashed",
+      targets: (outage ? [] : on).map(({ id }) => ({
+        id,
+        nodeId: id,
+        address: "",
+        canSleep: false,
+        isLocal: id === machine.id,
+      })),
+      ...tcpPort(port),
+    }));
+    const startsHere = (port: ServedPort) => services[ports.indexOf(port)].on.includes(machine);
+    const view = { ports, isHome: machine.isHome, startsHere };
+    const of = (subject: Subject) =>
+      affinityOf(view, { subject, isHolder: agent[subject].standing.term !== undefined });
+    agent.view = { ports, affinities: { address: of("address"), command: of("command") }, atMs: this.nowMs };
   }
 
   #probePaths(machine: Machine, { others }: Ballot): void {
@@ -210,16 +263,16 @@ export class EntryWorld {
   }
 
   #ballot(machine: Machine, subject: Subject): Ballot {
-    const { known, stopsMs, isRestarting, reach } = machine.agent!,
-      hasSmallFrames = this.#hasSmallFrames(machine);
+    const { known, stopsMs, isRestarting, reach, view } = machine.agent!;
+    const hasSmallFrames = this.#hasSmallFrames(machine);
     const others = [...known].map(([other, { heardMs, hasLeft, [subject]: standing }]) => {
       const limitMs = this.#reaches(machine, other) && other.isOn ? SILENT_AGENT_MS : SILENT_MACHINE_MS;
       const isStale = !hasSmallFrames && this.#hasSmallFrames(other);
       return {
-        ...standing,
         id: other.id,
         hasLeft,
         isLive: !hasLeft && !isStale && this.nowMs - heardMs < limitMs,
+        ...standing,
       };
     });
     const alive = 1 + others.filter(({ isLive }) => isLive).length, size = this.#size(machine);
@@ -229,9 +282,13 @@ export class EntryWorld {
       : machine.isCordoned
       ? FITNESS.lastResort
       : FITNESS.ready;
-    const proxy = { isRestarting, servesEndlessly: this.machines.length === 1 && isRestarting !== false };
+    const isLive = (id: string) => id === machine.id || others.some((each) => each.id === id && each.isLive);
     return {
-      ...proxy,
+      isRestarting,
+      servesEndlessly: this.machines.length === 1 && isRestarting !== false,
+      affinity: view!.affinities[subject],
+      isRollingOut: () => this.isRollingOut,
+      isSwitching: () => view!.ports.some((port) => awaitsService(port, isLive)),
       selfId: machine.id,
       fitness,
       hasQuorum,

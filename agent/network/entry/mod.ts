@@ -17,8 +17,9 @@ import type { MachineNetwork } from "../../cluster/state/own_address.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { Proxy } from "../../proxy/types.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import { affinityOf, awaitsService, type ServiceView } from "./core/affinity.ts";
 import { type Ballot, FITNESS, holderAmong, isHandingOver, type Standing } from "./core/election.ts";
-import { HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
+import { AFFINITY_MS, HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
 import { hasQuorum } from "./core/quorum.ts";
 import { NodeReach } from "./core/node_reach.ts";
 import { publicAddresses } from "./core/public_addresses.ts";
@@ -27,6 +28,7 @@ import {
   COMMAND,
   type EntryNode,
   entryNodes,
+  type ParsedEntries,
   type PublishedEntry,
   servingAddresses,
   subjectsOf,
@@ -46,6 +48,11 @@ export interface EntryOptions {
   proxy: Pick<Proxy, "unattendedMs">;
   /** Reports whether this node can write to its disk, start containers and its proxy, and reach the workloads of other nodes. */
   isHealthy: () => boolean;
+  /** Reports whether this node is the home of an application. */
+  isHome: () => boolean;
+  /** Reports whether any application is being rolled out. */
+  hasRollout: () => boolean;
+  startsHere: ServiceView["startsHere"];
   /** This node's paths to the workloads of others, by node id; see `NodeTunnel`. Absent for nodes that share one network. */
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
   /** Returns the machine's addresses, without floating ones. */
@@ -66,11 +73,13 @@ export class Entry implements Feature {
   /** By subject. */
   readonly #elections = new Map<string, Election>();
   readonly #reach = new NodeReach();
+  readonly #parsed: ParsedEntries = new WeakMap();
   #hasSmallFrames = false;
   #hadMajority = false;
   #published: PublishedEntry = { standings: {}, addresses: [] };
   #others: readonly EntryNode[] = [];
   #ownAddresses = { list: [] as string[], atMs: -Infinity };
+  #affinities = { bySubject: new Map<string, number>(), atMs: -Infinity };
   #phase: "starting" | "serving" | "stopping" = "starting";
 
   constructor(options: EntryOptions) {
@@ -151,10 +160,11 @@ export class Entry implements Feature {
     return this.#ticks.runExclusive(async () => {
       if (this.#signal.aborted) return;
       const [self, ...others] = this.#options.cluster.core.nodes();
-      this.#others = entryNodes(others);
+      this.#others = entryNodes(others, this.#parsed);
       this.#hasSmallFrames = conditionsOf(self).includes("network");
       this.#hadMajority ||= this.#options.cluster.core.hasMajority;
       this.#probePaths(others);
+      this.#renewAffinities();
       await Promise.all(this.#elections.entries().map(([subject, each]) => each.tick(this.#ballot(subject))));
       const before = this.#published;
       const now = this.#published = this.#own();
@@ -178,11 +188,33 @@ export class Entry implements Feature {
     for (const id of due) tunnel.suspect(id);
   }
 
+  #renewAffinities(): void {
+    const nowMs = performance.now();
+    if (nowMs - this.#affinities.atMs < AFFINITY_MS) return;
+    this.#affinities.atMs = nowMs;
+    const { cluster: { core }, isHome, startsHere } = this.#options;
+    const view = { ports: core.routePlan.published(), isHome: isHome(), startsHere };
+    for (const [subject, { standing }] of this.#elections) {
+      const isHolder = standing.term !== undefined;
+      this.#affinities.bySubject.set(subject, affinityOf(view, { subject, isHolder }));
+    }
+  }
+
+  readonly #isSwitching = (): boolean => {
+    const { routePlan, reads } = this.#options.cluster.core;
+    return routePlan.published().some((port) =>
+      awaitsService(port, (id) => reads.presence(id).life === "live")
+    );
+  };
+
   #ballot(subject: string): Ballot {
     const { unattendedMs = 0 } = this.#options.proxy;
     return {
       selfId: this.#options.nodeId,
       fitness: this.#fitness,
+      affinity: this.#affinities.bySubject.get(subject) || undefined,
+      isRollingOut: this.#options.hasRollout,
+      isSwitching: this.#isSwitching,
       hasQuorum: this.#hasQuorum,
       unreached: this.#reach.unreached,
       hasSmallFrames: this.#hasSmallFrames,

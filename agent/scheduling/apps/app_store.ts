@@ -198,6 +198,13 @@ export class AppStore
     return rollout.phase === "rolling" || numberOf(rollout.revision) < numberOf(revision);
   }
 
+  /** Whether any application is being rolled out. */
+  get hasRollout(): boolean {
+    return this.#names.values().some((name) =>
+      this.rollout(name)?.value.phase === "rolling" && !this.record(name)?.isRemoving
+    );
+  }
+
   /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
   groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
     const group = this.#groupsOf(application).find(({ services }) =>

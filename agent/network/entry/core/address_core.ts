@@ -30,6 +30,7 @@ import {
   TICK_MS,
   UNUSED_PROBES,
 } from "./limits.ts";
+import { Preemption } from "./preemption.ts";
 
 /** What the driver must do, in order. All but `roll-call` are methods of `FloatingAddress`. */
 export type AddressEffect =
@@ -72,7 +73,7 @@ interface Watch {
  *
  * A node takes no address that a stranger answers for. The successor probes the address all the time, and takes it when it falls silent,
  * which is sooner than gossip reports a dead machine, and much sooner than a frozen agent. It also takes it from a holder that has
- * reached less than itself for a while.
+ * reached less than itself for a while. Any node can take it by {@linkcode Preemption}.
  */
 export class AddressCore {
   #standing: Standing = { fitness: FITNESS.unfit };
@@ -87,6 +88,7 @@ export class AddressCore {
   #failure: { problem: string; untilMs: number } | undefined;
   /** Time from which the link counts as steady again. */
   #steadyMs = -Infinity;
+  readonly #preemption = new Preemption();
   readonly #router = { dueMs: -Infinity, misses: 0, isAbsent: false };
 
   /** What this node publishes, as of the last tick. */
@@ -101,6 +103,8 @@ export class AddressCore {
 
   assignFailed(nowMs: number, problem: string): void {
     this.#failure = { problem, untilMs: nowMs + ASSIGN_RETRY_MS };
+    // A working holder would give way to this term.
+    this.#standing = { ...this.#standing, term: undefined };
   }
 
   majorityAnswered(): void {
@@ -131,19 +135,28 @@ export class AddressCore {
     this.#isLeftOver = false;
     this.#noteStranger(nowMs, ballot, answers);
     const effects: AddressEffect[] = this.#probeRouter(nowMs);
-    let role = roleOf({ ...reach, fitness, term: this.#term }, ballot);
+    const { affinity } = ballot;
+    const { router, unreached } = reach;
+    const own = () => ({ router, unreached, fitness, affinity, term: this.#term });
+    const outranked = this.#preemption.tick(own(), ballot);
+    // The holder's answer proves that this node is on the LAN of its clients. Gossip may take another network.
+    if (outranked?.mac !== undefined && answers.includes(outranked.mac)) this.#take(nextTerm(ballot.others));
+    else if (outranked !== undefined) effects.push({ kind: "ask", mac: outranked.mac });
+    let role = roleOf(own(), ballot);
     if (role.kind !== "elected" && role.kind !== "successor") this.#watch = undefined;
     else if (this.#mayTake(nowMs, { role, ballot, answers, effects })) {
       this.#take(role.term);
-      role = roleOf({ ...reach, fitness, term: this.#term }, ballot);
+      role = roleOf(own(), ballot);
     }
     if (role.kind === "holder") effects.push(...this.#hold(nowMs, role, ballot));
     else this.#term = undefined;
     if (hadAddress && this.#term === undefined) effects.unshift({ kind: "remove" });
     const problem = obstacle ?? (this.#stranger && strangerProblem(this.#stranger.mac));
     this.#standing = {
-      ...reach,
+      router,
+      unreached,
       fitness,
+      affinity,
       term: this.#term,
       mac: "mac" in link ? link.mac : undefined,
       keptBy: role.kind === "elected" ? this.#answering(ballot) : undefined,

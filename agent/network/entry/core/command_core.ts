@@ -1,5 +1,6 @@
-import { type Ballot, elect, FITNESS, type Standing } from "./election.ts";
+import { type Ballot, elect, FITNESS, nextTerm, type Standing } from "./election.ts";
 import { CHECK_MS, COMMAND_RETRY_MS, COMMAND_TIMEOUT_MS, UPDATE_MS } from "./limits.ts";
+import { Preemption } from "./preemption.ts";
 
 /** A call of the operator's program. Result, always: `ended`. */
 export type CommandCall = { verb: "check" } | { verb: "update"; addresses: readonly string[] };
@@ -20,6 +21,9 @@ export class CommandCore {
   #dueMs = -Infinity;
   /** Time after which no call of an earlier holder can still run; infinity once a call has begun after it. */
   #repeatMs = Infinity;
+  /** Time of the last update, if that has failed. */
+  #failedUpdateMs = -Infinity;
+  readonly #preemption = new Preemption();
 
   /** What this node publishes, as of the last tick. */
   get standing(): Standing {
@@ -34,9 +38,13 @@ export class CommandCore {
     );
     // With small frames it would not hear of a successor, and undo the calls of that one.
     const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
-    const role = elect({ fitness, term: this.#term }, { ...ballot, hasQuorum });
-    if (role.kind === "elected") {
-      [this.#term, this.#sent, this.#isPending] = [role.term, undefined, true];
+    // A check can succeed where updates fail. Such a node must not keep taking over from one whose updates work.
+    const affinity = nowMs - this.#failedUpdateMs < CHECK_MS ? undefined : ballot.affinity;
+    const own = { fitness, affinity, term: this.#term };
+    const role = elect(own, { ...ballot, hasQuorum });
+    const outranked = this.#preemption.tick(own, ballot);
+    if (role.kind === "elected" || outranked !== undefined) {
+      [this.#term, this.#sent, this.#isPending] = [nextTerm(ballot.others), undefined, true];
       // The earlier holder can begin a call until it hears of this one.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
@@ -45,6 +53,7 @@ export class CommandCore {
     }
     this.#standing = {
       fitness,
+      affinity,
       term: this.#term,
       isPending: this.#isPending || undefined,
       problem: this.#problem,
@@ -60,7 +69,10 @@ export class CommandCore {
 
   /** Handles the end of a call; `problem` says why it has failed. */
   ended(nowMs: number, problem: string | undefined): void {
-    if (this.#running?.verb === "update") this.#isPending = false;
+    if (this.#running?.verb === "update") {
+      this.#isPending = false;
+      this.#failedUpdateMs = problem === undefined ? -Infinity : nowMs;
+    }
     this.#running = undefined;
     this.#problem = problem;
     this.#failures = problem === undefined ? 0 : this.#failures + 1;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { CommandCore } from "./command_core.ts";
 import { type Ballot, elect, FITNESS } from "./election.ts";
+import { TICK_MS } from "./limits.ts";
 
 const ALONE: Ballot = { selfId: "b", fitness: FITNESS.ready, hasQuorum: true, others: [] };
 
@@ -47,4 +48,19 @@ Deno.test("of two holders the later one stays, and of equal ones the lower id", 
     "none",
     "holder",
   ]);
+});
+
+Deno.test("a node whose updates fail takes over for its services only every ten minutes", () => {
+  const core = new CommandCore();
+  const holder = { id: "c", isLive: true, fitness: FITNESS.ready, term: 1 };
+  const minutes = [];
+  for (let nowMs = 0; nowMs < 15 * 60_000; nowMs += TICK_MS) {
+    const call = core.tick(nowMs, { ...ALONE, affinity: 1, others: [holder] }, ["192.0.2.1"]);
+    if (call?.verb === "check") core.ended(nowMs, undefined);
+    if (call?.verb !== "update") continue;
+    core.ended(nowMs, "failed");
+    holder.term += 2;
+    minutes.push(Math.floor(nowMs / 60_000));
+  }
+  assert.deepEqual(minutes, [0, 11]);
 });

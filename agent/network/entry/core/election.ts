@@ -22,6 +22,8 @@ export interface Reach {
 export interface Standing extends Reach {
   /** A value of {@linkcode FITNESS}. */
   fitness: number;
+  /** Result of `affinityOf`; absent for 0. */
+  affinity?: number;
   /** Present while it is a holder: a number above those of all earlier holders that it knew of. */
   term?: number;
   /** Whether it is a holder that has yet to lead clients to itself. */
@@ -47,6 +49,12 @@ export interface Ballot {
   selfId: string;
   /** This node's {@linkcode FITNESS}, as far as it is the same in all elections. */
   fitness: number;
+  /** This node's {@linkcode Standing.affinity}. */
+  affinity?: number;
+  /** Reports whether any application is being rolled out. */
+  isRollingOut?: () => boolean;
+  /** Reports whether the service of any published port is restarting, moving or failing over. */
+  isSwitching?: () => boolean;
   /** Whether this node sees a majority, or needs none. */
   hasQuorum: boolean;
   /** Ids of the nodes with workloads that this one does not reach. */
@@ -72,12 +80,12 @@ export type Role =
   | { kind: "none" };
 
 /**
- * Decides the role of a node with the standing `own`. A holder stays as long as no node is fitter, so a node that returns changes
- * nothing. There is no lease: two holders for a moment damage no data, and {@linkcode holderAmong} ends that when they see each other.
+ * Decides the role of a node with the standing `own`. A holder stays as long as no node is fitter, or takes over by
+ * `Preemption`. There is no lease: two holders for a moment damage no data, and {@linkcode holderAmong} ends that when they see each other.
  */
 export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Role {
   if (!hasQuorum) return { kind: "none" };
-  const self = { ...own, id: selfId, isLive: true };
+  const self = { id: selfId, isLive: true, ...own };
   const holder = holderAmong([self, ...others]);
   const [next] = [self, ...others].filter((each) =>
     each.isLive && each !== holder && each.fitness > FITNESS.unfit

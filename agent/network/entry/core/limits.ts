@@ -48,6 +48,12 @@ export const MAX_UNREACHED = 8;
  * that it has the same trouble, and than the holder needs to find that a common trouble has ended.
  */
 export const ADVANTAGE_TICKS = 48;
+/** Number of ticks for which a node must have a higher affinity than the holder before it takes over. */
+export const PREEMPTION_TICKS = 30_000 / TICK_MS;
+/** Number of ticks for which it waits after a service has switched, so that it learns the affinity of that service's node. */
+export const AFTER_SWITCH_TICKS = 5_000 / TICK_MS;
+/** Interval at which a node computes its affinities, milliseconds. */
+export const AFFINITY_MS = 2_000;
 
 /** Timeout of the operator's program, milliseconds. */
 export const COMMAND_TIMEOUT_MS = 30_000;

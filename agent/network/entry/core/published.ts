@@ -26,15 +26,21 @@ export interface EntryNode extends PublishedEntry {
   hasLeft?: boolean;
 }
 
+/** Cache of {@linkcode entryNodes}, by the header of a node's state. */
+export type ParsedEntries = WeakMap<object, PublishedEntry | undefined>;
+
 /** Returns the nodes that take part in any election. Ignores what is malformed in their states. */
 export function entryNodes(
   nodes: readonly Pick<NodeSummary, "id" | "name" | "isSelf" | "life" | "header">[],
+  parsed: ParsedEntries = new WeakMap(),
 ): EntryNode[] {
   return nodes.flatMap(({ id, name, isSelf, life, header }) => {
-    const published = parseEntry(header?.tags[TAG.entry]);
+    if (header === undefined) return [];
+    if (!parsed.has(header)) parsed.set(header, parseEntry(header.tags[TAG.entry]));
+    const published = parsed.get(header);
     return published === undefined
       ? []
-      : { ...published, id, name, isSelf, isLive: life === "live", hasLeft: life === "left" };
+      : { id, name, isSelf, isLive: life === "live", hasLeft: life === "left", ...published };
   });
 }
 
@@ -44,7 +50,7 @@ export function candidatesFor(
   nodes: readonly EntryNode[],
 ): (Candidate & { name: string })[] {
   return nodes.flatMap(({ id, name, isLive, hasLeft, standings }) =>
-    subject in standings ? { ...standings[subject], id, name, isLive, hasLeft } : []
+    subject in standings ? { id, name, isLive, hasLeft, ...standings[subject] } : []
   );
 }
 
@@ -100,10 +106,11 @@ export function parseEntry(text: string | undefined): PublishedEntry | undefined
 }
 
 function parseStanding(
-  { fitness, term, isPending, mac, keptBy, problem, router, unreached }: Record<string, unknown>,
+  { fitness, affinity, term, isPending, mac, keptBy, problem, router, unreached }: Record<string, unknown>,
 ): Standing {
   return {
     fitness: typeof fitness === "number" ? fitness : 0,
+    affinity: Number.isSafeInteger(affinity) ? affinity as number : undefined,
     term: Number.isSafeInteger(term) ? term as number : undefined,
     isPending: isPending === true,
     mac: typeof mac === "string" ? mac : undefined,
