@@ -26,6 +26,7 @@ import { CoverMounts } from "../../runtime/covers/mod.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
 export type { Cover, Destination };
+export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 

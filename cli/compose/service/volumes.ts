@@ -167,7 +167,7 @@ function boundFolder(definition: Value | undefined): string | undefined {
 }
 
 /** Time zone files of this machine. Their content is sent with the application, so that services use the same time zone. */
-const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
+export const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
 
 /** Adds a bind mount, and notes whether its path is the project's. cli/commands/apps/mounts/ decides what becomes of it. */
 function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {

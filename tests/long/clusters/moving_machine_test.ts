@@ -331,15 +331,29 @@ volumes: { rows: }`;
     },
   );
 
-  await t.step("a way back that is killed leaves the application running, and can be repeated", async () => {
+  await t.step("a way back that is killed leaves the site running, here or in Docker", async () => {
     const args = ["down", "--to-docker"], { signal, log } = await runUntil(hub, /^stopping hub/m, { args });
     await until("it stops", async () => /stopp/.test(await agent.ok("apps", "hub")));
     await signal("SIGKILL");
     await outcomeIn(log);
     await agent.ok("exec", "hub/hub", "sh", "-c", "printf new | tee /data/a >/rows/a");
-    await succeeds(hub, ...args);
-    await hub.compose("up", "--detach", "hub");
+    const late = await runUntil(hub, /^the former/m, { args, JOB: "true" });
+    await late.signal("SIGKILL");
+    assert.match(await outcomeIn(late.log), /hub has left the cluster, and runs in Docker/);
     assert.equal(await docker.ok("exec", "hub-hub-1", "cat", "/data/a", "/rows/a"), "newnew");
+  });
+
+  await t.step("a way back that is killed during a slow stop starts all services again", async () => {
+    const web =
+      `{ image: test/box:1, stop_signal: SIGTERM, stop_grace_period: 8s, command: [sh, -c, "trap 'echo ending' TERM; while :; do sleep 0.1; done"] }`;
+    const slow = await create("slow", { "compose.yaml": `services: { web: ${web} }` });
+    await succeeds(slow, "up", "--yes");
+    await agent.ok("exec", "slow/web", "touch", "/first-run");
+    const { signal, log } = await runUntil(slow, /^stopping slow/m, { args: BACK });
+    await until("it gets its signal", async () => /ending/.test(await agent.ok("logs", "slow/web")));
+    await signal("SIGKILL");
+    await outcomeIn(log);
+    await agent.ok("exec", "slow/web", "test", "!", "-e", "/first-run");
   });
 
   await t.step("a global service takes this node's volumes to Docker", async () => {

@@ -62,6 +62,18 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     );
   });
 
+  await t.step(
+    "a folder that was replaced below its container is refused before anything stops",
+    async () => {
+      await Deno.rename(`${shop.dir}/uploads`, `${shop.dir}/former`);
+      await Deno.mkdir(`${shop.dir}/uploads`);
+      const { err } = await shop.hypercore(["up", "--from-docker", "--yes"]);
+      await Deno.rename(`${shop.dir}/former`, `${shop.dir}/uploads`);
+      assert.match(err, /shop-db-1 has other files at \/uploads/);
+      assert.deepEqual(await shop.containers(), ["db running always", "web running on-failure"]);
+    },
+  );
+
   await t.step("the move brings volumes, images and host names, and leaves folders alone", async () => {
     const moving = shop.hypercore(["up", "--from-docker", "--yes"]);
     await Promise.race([moving, until("the rollout begins", async () => (await agent.list()).length > 0)]);

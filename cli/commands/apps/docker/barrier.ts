@@ -11,7 +11,7 @@ import { normalizedName } from "../../../compose/model/project_files.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import type { Barrier } from "../journal/changes.ts";
+import type { Barrier, Journal, LiftedBarrier } from "../journal/changes.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import { type DockerContainer, DockerEngine, type DockerState, isEngineStopped } from "./engine.ts";
 import {
@@ -92,20 +92,38 @@ async function block(
   await engine.change(["network", "connect", NETWORK, id]);
 }
 
-/** Lets Compose create the containers of an application's project, and blocks them again. */
+/** Lets Compose create the containers of an application's project, and blocks them again. After a failure, undoing the journal does that. */
 export async function withoutBarrier(
   create: () => Promise<unknown>,
-  { application, engine }: { application: string; engine: DockerEngine },
+  { application, engine, journal }: { application: string; engine: DockerEngine; journal: Journal },
 ): Promise<void> {
-  const { names, networks } = await liftBarrier(application, engine);
-  try {
-    await create();
-  } finally {
-    for (const each of await engine.inspect("container", names)) {
-      await block(each.Id, { name: nameOf(each), application, engine });
-    }
-    for (const name of networks) await blockNetwork(name, { application, engine });
+  const lifted = {
+    application,
+    names: placeholdersIn(await engine.containers(), application).map(nameOf),
+    networks: await engine.networks(`${LABEL}=${application}`),
+  };
+  await journal.add("liftedBarriers", lifted);
+  await liftBarrier(application, engine);
+  await create();
+  await restoreBarrier(lifted, engine);
+  journal.changes.liftedBarriers.pop();
+  await journal.save();
+}
+
+/** Blocks again what {@linkcode withoutBarrier} has freed, wherever that was interrupted. Throws `CommandError`. */
+export async function restoreBarrier(
+  { application, names, networks }: LiftedBarrier,
+  engine: DockerEngine,
+): Promise<void> {
+  await liftBarrier(application, engine);
+  for (const each of await engine.inspect("container", names)) {
+    await block(each.Id, { name: nameOf(each), application, engine });
   }
+  for (const name of networks) await blockNetwork(name, { application, engine });
+}
+
+function placeholdersIn(containers: readonly DockerContainer[], application: string): DockerContainer[] {
+  return containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
 }
 
 /**
@@ -128,13 +146,13 @@ export async function liftUnneededBarrier(
   }
 }
 
-/** Lets Docker run the project of an application again, and returns the names of the containers and networks that were taken. Can be repeated. Throws `CommandError`. */
+/** Lets Docker run the project of an application again. Can be repeated. Throws `CommandError`. */
 export async function liftBarrier(
   application: string,
   engine: DockerEngine,
-): Promise<{ names: string[]; networks: string[] }> {
+): Promise<void> {
   const containers = await engine.containers();
-  const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
+  const placeholders = placeholdersIn(containers, application);
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
   for (
     const container of containers.filter((each) =>
@@ -149,8 +167,5 @@ export async function liftBarrier(
       await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
     }
   }
-  return {
-    names: placeholders.map(nameOf),
-    networks: await unblockNetworks(containers, { application, engine }),
-  };
+  await unblockNetworks(containers, { application, engine });
 }

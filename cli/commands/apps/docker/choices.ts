@@ -48,7 +48,10 @@ export function volumeCopies(move: Move): VolumeCopy[] {
 }
 
 /** Returns Docker's volume that Compose would mount for a mount of the Compose file, or else those that the containers have there. */
-function sourcesOf({ type, source, target }: Mount, move: Move & { service: Service }): DockerVolume[] {
+export function sourcesOf(
+  { type, source, target }: Mount,
+  move: Move & { service: Service },
+): DockerVolume[] {
   const { application: { name }, project, docker, service } = move;
   // `APP.FOLDER` stands for a folder, and `APP.SERVICE..PATH` for an anonymous volume.
   if (type !== "volume" || (source.startsWith(`${name}.`) && !source.includes(".."))) return [];
@@ -63,7 +66,7 @@ function sourcesOf({ type, source, target }: Mount, move: Move & { service: Serv
 }
 
 /** Returns the copies of the anonymous volumes that the Compose file does not mention, which the image declares. */
-function declaredCopies(
+export function declaredCopies(
   service: Service,
   { application: { name: application }, project, docker }: Move,
 ): VolumeCopy[] {
@@ -123,7 +126,7 @@ function containerProblem(
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
       if (isTraefikImage(container.Config.Image)) continue; // the nodes do its work
-      return `Docker runs the service ${service}, which would not run here; add its --profile, or run "docker stop ${name}"`;
+      return `Docker runs the service ${service}, which would not run here; add its -f or --profile, or run "docker stop ${name}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));
     if (shared !== undefined) {
@@ -200,6 +203,6 @@ export function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState)
   }));
 }
 
-function isAnonymous({ Name }: DockerVolume): boolean {
+export function isAnonymous({ Name }: DockerVolume): boolean {
   return /^[0-9a-f]{64}$/.test(Name);
 }

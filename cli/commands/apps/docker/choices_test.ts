@@ -3,6 +3,7 @@ import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { readFiles } from "../../../compose/testing.ts";
 import { hostnamesOf, type Move, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
 import type { DockerContainer, DockerVolume } from "./engine.ts";
+import { leftMountProblem } from "./left_mounts.ts";
 import { projectsNamed, projectsOf } from "./project.ts";
 import { dockerContainer, dockerVolume } from "./testing.ts";
 
@@ -94,7 +95,7 @@ Deno.test("a running container that nothing would replace is refused", async () 
   const other = dockerContainer("shop-admin-1");
   assert.match(
     problemOf(await moveOf("", { containers: [other] })),
-    /add its --profile, or run "docker stop shop-admin-1"/,
+    /add its -f or --profile, or run "docker stop shop-admin-1"/,
   );
   other.Config.Labels!["com.docker.compose.oneoff"] = "True";
   assert.match(problemOf(await moveOf("", { containers: [other] })), /still runs a command/);
@@ -110,4 +111,37 @@ Deno.test("of projects with like names, the one from this folder counts", () => 
   const found = (folder: string) =>
     projectsNamed("my-shop", { projects, folders: [folder] }).map(({ name }) => name);
   assert.deepEqual([found("/srv/my_shop"), found("/elsewhere")], [["my_shop"], ["my-shop", "my_shop"]]);
+});
+
+Deno.test("a mount of a container that the files lack or have changed is refused", async () => {
+  const bound = dockerVolume("shop_bound", { Options: { type: "none", o: "bind", device: "/srv/rows" } });
+  const rows: [source: string | DockerVolume, target: string, volumes: string, problem: RegExp][] = [
+    [DATA, "/data", "data:/data", /^$/],
+    [DATA, "/data", "", /has the volume shop_data at \/data, .* mount nothing; .*--renew-anon-volumes db"/],
+    [DATA, "/data", "/srv/rows:/data", /mount \/srv\/rows; .*--force-recreate db"/],
+    [DATA, "/old", "data:/data", /at \/old/],
+    [DATA, "/data", "{type: volume, source: data, target: /data, volume: {subpath: a}}", /shop_data\/a/],
+    [DATA, "/data", "/data", /^$/],
+    [ONE, "/data", "", /^$/],
+    [ONE, "/data", "data:/data", /has the volume 1{12}… .* mount shop_data/],
+    [ONE, "/undeclared", "", /mount nothing/],
+    ["/srv/rows", "/data/", "/srv/rows/:/data", /^$/],
+    ["/srv/rows", "/data", "", /has \/srv\/rows at/],
+    ["/srv/rows", "/data", "/data", /mount an anonymous volume/],
+    ["/srv/rows", "/data", "/srv/other:/data", /mount \/srv\/other/],
+    ["/srv/shop/rows", "/data", "/srv/renamed/rows:/data", /^$/],
+    [bound, "/data", "/srv/rows:/data", /^$/],
+    ["/var/run/docker.sock", "/var/run/docker.sock", "", /^$/],
+  ];
+  const images = [{ Id: "sha256:1", Config: { Volumes: { "/data/": {} } } }];
+  for (const [source, target, volumes, problem] of rows) {
+    const isPath = typeof source === "string";
+    const container = dockerContainer("shop-db-1", isPath ? {} : { [target]: source });
+    if (isPath) container.Mounts.push({ Type: "bind", Source: source, Destination: target, RW: true });
+    const move = await moveOf(`volumes: [${volumes}]`, {
+      containers: [container],
+      volumes: [DATA, ONE, bound],
+    });
+    assert.match(leftMountProblem({ ...move, images, folder: "/srv/renamed" }) ?? "", problem);
+  }
 });

@@ -27,13 +27,15 @@ export interface DockerContainer {
   /** Id of its image. */
   Image: string;
   /** `Running` is also true while it is paused or waits for a restart. `StartedAt` is as in RFC 3339. */
-  State: { Running: boolean; Paused: boolean; StartedAt: string; Health?: { Status: string } };
+  State: { Running: boolean; Paused: boolean; StartedAt: string; Pid?: number; Health?: { Status: string } };
   Config: {
     Hostname: string;
     Image: string;
     Labels: Record<string, string> | null;
     Env?: string[] | null;
     Cmd?: string[] | null;
+    User?: string;
+    Volumes?: Record<string, unknown> | null;
   };
   NetworkSettings?: { Networks: Record<string, DockerEndpoint> | null };
   HostConfig: {
@@ -41,6 +43,9 @@ export interface DockerContainer {
     UsernsMode: string;
     /** `container:ID` if it has the network of another container. */
     NetworkMode?: string;
+    Mounts?: { Target: string; VolumeOptions?: { Subpath?: string } }[] | null;
+    Tmpfs?: Record<string, string> | null;
+    VolumesFrom?: string[] | null;
     PortBindings: Record<string, { HostPort: string }[] | null> | null;
   };
   Mounts: { Type: string; Name?: string; Source: string; Destination: string; RW: boolean }[];

@@ -29,7 +29,7 @@ import {
   writtenPaths,
 } from "./project.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
-import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
+import { findDocker, type FoundDocker, type JointMove, requireAllData } from "./survey.ts";
 
 /** How `deploy` reads and plans one project. */
 interface Planner {
@@ -55,6 +55,7 @@ export async function planJointMove(
   const plans: Planned[] = [];
   for (const [at, project] of moving.entries()) {
     const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
+    await requireAllData(deployment, { ...found, project }).catch(failureOf(deployment));
     const later = moving.slice(at + 1);
     const sharedVolumes = volumesToShare(deployment, { ...found, project, later });
     const joint: JointMove = {

@@ -66,17 +66,16 @@ export async function blockNetwork(
   await engine.change(["network", "create", "--config-only", ...labels, "--", name]);
 }
 
-/** Removes the placeholders of an application, and returns their names. Throws `CommandError`. */
+/** Removes the placeholders of an application. Throws `CommandError`. */
 export async function unblockNetworks(
   containers: readonly DockerContainer[],
   { application, engine }: { application: string; engine: DockerEngine },
-): Promise<string[]> {
+): Promise<void> {
   const names = await engine.networks(`${LABEL}=${application}`);
   for (const name of names) {
     await engine.change(["network", "rm", "--", name]);
     for (const container of containers) await rejoin(container, { name, engine });
   }
-  return names;
 }
 
 /** Makes a stopped container forget the id of a removed network, so that it starts in the next one of that name. */

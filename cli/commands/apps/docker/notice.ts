@@ -54,7 +54,9 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
 }
 
 /** Returns the paths that Compose may have recorded as the project's folder. It does not resolve symbolic links. */
-export function projectFolders({ project: { folder }, io }: Pick<Deployment, "project" | "io">): string[] {
+export function projectFolders(
+  { project: { folder }, io }: Pick<Deployment, "io"> & { project: { folder: string } },
+): string[] {
   const shell = io.env("PWD");
   return shell !== undefined && io.cwd() === folder ? [folder, shell] : [folder];
 }

@@ -3,12 +3,15 @@
 import { existsSync } from "node:fs";
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Deployment } from "../deployment.ts";
 import { type Move, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "./engine.ts";
 import { findImages } from "./images.ts";
+import { leftMountProblem } from "./left_mounts.ts";
 import { projectFolders } from "./notice.ts";
+import { ownerProblem } from "./owners.ts";
 import type { MovePlan } from "./plan.ts";
 import {
   type DockerProject,
@@ -59,6 +62,24 @@ export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocke
   return { engine, info, docker };
 }
 
+/**
+ * Throws {@linkcode CommandError} with a reason unless the services would get all data that their containers have, and could use it. Must run
+ * before their mounts are planned.
+ */
+export async function requireAllData(
+  deployment: Deployment,
+  { engine, info, docker, project }: FoundDocker,
+): Promise<void> {
+  const { project: { application, folder }, api, io } = deployment;
+  const images = await engine.inspect("image", [...new Set(project.containers.map(({ Image }) => Image))]);
+  const idMaps = has("userns", info) ? idMapsOfEngine(info, io) : undefined;
+  const move = { application, project, docker, folder, images, idMaps };
+  const { usernsObstacle } = await api.client(NodeService).info({}).catch(api.failure("Cannot ask the node"));
+  const problem = folderProblem(project, deployment) ?? leftMountProblem(move) ??
+    (usernsObstacle === "" ? await ownerProblem(move) : undefined);
+  if (problem !== undefined) throw new CommandError(problem);
+}
+
 /** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
 export async function survey(
   deployment: Deployment,
@@ -71,7 +92,7 @@ export async function survey(
   };
   const all = volumeCopies(move);
   const copies = all.filter(({ volume }) => !kept.includes(volume));
-  const problem = moveProblem(move, copies) ?? folderProblem(move.project, deployment);
+  const problem = moveProblem(move, copies);
   if (problem !== undefined) throw new CommandError(problem);
   const idMaps = copies.length > 0 || has("userns", info) ? idMapsOfEngine(info, deployment.io) : undefined;
   return {

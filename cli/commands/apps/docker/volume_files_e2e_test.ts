@@ -1,9 +1,13 @@
 import assert from "node:assert/strict";
 import { CoverStore } from "../../../../runtime/covers/cover_store.ts";
 import { PlainCopy } from "../../../../runtime/covers/plain_copy.ts";
-import { privateView } from "../../../../runtime/userns/private_view.ts";
+import { type IdMaps, privateView } from "../../../../runtime/userns/private_view.ts";
 import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
+import { readFiles } from "../../../compose/testing.ts";
+import { ownerProblem } from "./owners.ts";
+import { projectsOf } from "./project.ts";
+import { dockerVolume } from "./testing.ts";
 import { idMapsOf } from "./volume_files.ts";
 
 Deno.test("files of userns-remap get the ids that containers saw, and return with theirs", async () => {
@@ -30,4 +34,41 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("owners above 65535 are refused where a service could not use their files", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const docker = {
+    containers: [],
+    volumes: [dockerVolume("shop_data", { project: "shop", Mountpoint: dir })],
+  };
+  const problemOf = async (db: string, idMaps?: IdMaps) => {
+    const { application } = await readFiles({
+      "compose.yaml": `services: {db: {image: db, ${db}}}\nvolumes: {data: }`,
+    });
+    return await ownerProblem({ application, docker, project: projectsOf(docker)[0], idMaps }) ?? "";
+  };
+  const file = `${dir}/file`;
+  await Deno.writeTextFile(file, "");
+  for (const source of [dir, "data"]) {
+    await Deno.chmod(file, 0o644);
+    await Deno.chown(file, 65_535, 65_535);
+    assert.equal(await problemOf(`volumes: [${source}:/a]`), "");
+    await Deno.chown(file, 0, 65_536);
+    assert.match(
+      await problemOf(`volumes: [${source}:/a]`),
+      /change .*file, which belongs to 0:65536.*userns_mode/,
+    );
+    assert.equal(await problemOf(`volumes: [${source}:/a], userns_mode: host`), "");
+    assert.equal(await problemOf(`volumes: [${source}:/a:ro]`), "");
+    await Deno.chmod(file, 0o640);
+    assert.match(await problemOf(`volumes: [${source}:/a:ro]`), /could not read/);
+  }
+  const range = [{ inside: 0, outside: 100_000, size: 300_000 }];
+  await Deno.chown(file, 165_535, 100_000);
+  assert.equal(await problemOf("volumes: [data:/a]", { uid: range, gid: range }), "");
+  await Deno.chown(file, 165_536, 100_000);
+  assert.match(await problemOf("volumes: [data:/a]", { uid: range, gid: range }), /could not change/);
+  assert.match(await problemOf('user: "1000:200513"'), /could not run with the id 200513/);
 });

@@ -1,4 +1,5 @@
 import type { JsonValue } from "@bufbuild/protobuf";
+import type { Destination } from "../../../../agent/node/root_access.ts";
 
 /** Where a deployment notes what must be undone even if its command dies. */
 export interface Journal {
@@ -17,11 +18,47 @@ export interface Changes {
   images: string[];
   /** For each project of Docker, the folders that its move covers. */
   covers: (Barrier & { paths: string[] })[];
-  stoppedServices: { application: string; services: string[] }[];
+  stoppedServices: StoppedServices[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];
   /** Applications that replace those projects, in the order of their rollouts. */
   takeOvers: BegunTakeOver[];
+  /** Set while Compose creates containers for the way back. */
+  liftedBarriers: LiftedBarrier[];
+  departures: Departure[];
+}
+
+/** Services that ran before the command stopped them. */
+export interface StoppedServices {
+  application: string;
+  services: string[];
+  /** Set once no stop is under way. */
+  isSettled?: boolean;
+}
+
+/** The names of the containers and networks that were blocked. */
+export interface LiftedBarrier {
+  application: string;
+  names: string[];
+  networks: string[];
+}
+
+/** A way back to Docker that is about to remove its application. After that it is completed, and not undone. */
+export interface Departure {
+  application: string;
+  /** Real path of the project. */
+  folder: string;
+  /** The working directory and the variables with which Compose reads it. */
+  cwd: string;
+  env: Record<string, string>;
+  destinations: Destination[];
+  /** Names of the volumes of its covered folders. */
+  released: string[];
+  /** Whether any service ran, and the names of those that the user had stopped. */
+  wasRunning: boolean;
+  idleServices: string[];
+  /** Set once all destinations have their files, before Docker can write to them. */
+  isInstalled?: boolean;
 }
 
 export interface BegunTakeOver {

@@ -9,6 +9,7 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { completeDeparture } from "../way_back/completion.ts";
 import type { Changes } from "./changes.ts";
 import { lockLog, readJournal, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
@@ -54,7 +55,7 @@ async function settle(path: string, io: Io): Promise<void> {
   try {
     await undoStored(journal, { path, io: output.io });
   } catch (error) {
-    output.log(formatLines([`the deployment is not undone yet: ${reasonOf(error)}`]));
+    output.log(formatLines([`the deployment is neither undone nor complete yet: ${reasonOf(error)}`]));
     throw error;
   } finally {
     await output.flushed;
@@ -73,7 +74,11 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
       .catch(api.failure("Cannot delete the unused copies"))
       .catch((error) => io.err(formatLines([`warning: ${error.message}`])));
   }
-  await io.err(outcome === "serving" ? "the deployment has succeeded\n" : "the deployment was interrupted\n");
+  const departure = changes.departures.at(0);
+  const hasLeft = departure !== undefined && await completeDeparture(departure, { options, api, io, save });
+  await io.err(
+    outcome === "serving" || hasLeft ? "the deployment has succeeded\n" : "the deployment was interrupted\n",
+  );
   await Deno.remove(`${path}.json`);
 }
 

@@ -24,6 +24,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
     stoppedServices: [],
     stoppedProjects: [],
     takeOvers: [],
+    liftedBarriers: [],
+    departures: [],
   };
   /** All output of the command must pass through it. */
   readonly output: LoggedOutput;

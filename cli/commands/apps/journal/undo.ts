@@ -1,12 +1,11 @@
-import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { findApplication } from "../../../client/names.ts";
+import { restoreBarrier } from "../docker/barrier.ts";
+import { DockerEngine } from "../docker/engine.ts";
 import { returnToDocker, type Undoing } from "../docker/undo.ts";
 import { followRollout } from "../rollout.ts";
-import type { Changes, Journal } from "./changes.ts";
-
-/** Time between two looks at replicas that are stopping, milliseconds, and their maximum number. */
-const [POLL_MS, MAX_POLLS] = [500, 1_200];
+import type { Journal, StoppedServices } from "./changes.ts";
 
 /**
  * Starts again what a deployment has stopped. Can be repeated, and throws `CommandError` if the agent or Docker does not answer. Returns
@@ -17,31 +16,42 @@ export async function undoChanges(
   undoing: Undoing,
 ): Promise<"undone" | "serving" | "rolling out"> {
   if (!await returnToDocker(journal, undoing)) return "serving";
+  for (const lifted of journal.changes.liftedBarriers) {
+    await restoreBarrier(lifted, DockerEngine.find(undoing.io)!);
+  }
   for (const stopped of journal.changes.stoppedServices) {
     const state = await findApplication(undoing.api, stopped.application);
     if (state?.status === "rolling out") return "rolling out";
     const services = stopped.services.filter((service) =>
       state?.services.some(({ name }) => name === service)
     );
-    if (services.length > 0) await startServices({ ...stopped, services }, undoing);
+    if (services.length === 0 || state?.status === "removing") continue;
+    if (!stopped.isSettled) {
+      await awaitStop({ ...stopped, services }, undoing);
+      stopped.isSettled = true;
+      await journal.save().catch(() => {}); // at worst, a further attempt stops them again
+    }
+    await startServices({ ...stopped, services }, undoing);
   }
   return "undone";
 }
 
+/** A stop goes on without its client, and a start would skip the replicas that still run. A second stop ends after the first. */
+async function awaitStop({ application, services }: StoppedServices, { api }: Undoing): Promise<void> {
+  try {
+    await Array.fromAsync(api.client(AppService).stop({ application, services }, { timeoutMs: 0 }));
+  } catch (error) {
+    // What keeps a replica from stopping, such as an unreachable node, must not keep the others from starting.
+    if ([Code.Unavailable, Code.FailedPrecondition].includes(ConnectError.from(error).code)) return;
+    api.failure(`Cannot stop the services of "${application}"`)(error);
+  }
+}
+
 async function startServices(
-  { application, services }: Changes["stoppedServices"][number],
+  { application, services }: StoppedServices,
   { api, io }: Undoing,
 ): Promise<void> {
-  const action = `Cannot start the services of "${application}" that use its folders`;
-  // A stop goes on without its client, and a start would skip the replicas that are still stopping.
-  for (let polls = 0; polls < MAX_POLLS; polls++) {
-    const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
-    const stopping = states.flatMap(({ workloads }) => workloads).filter(({ status }) =>
-      status === "stopping"
-    );
-    if (!stopping.some(({ sourceRequest }) => sourceRequest?.replica?.application === application)) break;
-    await io.sleep(POLL_MS, new AbortController().signal);
-  }
+  const action = `Cannot start the services of "${application}" again`;
   await followRollout(
     {
       api,

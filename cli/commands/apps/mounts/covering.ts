@@ -44,7 +44,8 @@ export async function stopUsers(covering: Covering, { signal }: Interrupt): Prom
   const users = present.filter(({ name }) => cover.stoppedServices.includes(name));
   if (users.length === 0) return;
   const running = users.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
-  await journal.add("stoppedServices", { application, services: running });
+  const stopped = { application, services: running, isSettled: false };
+  await journal.add("stoppedServices", stopped);
   const services = users.map(({ name }) => name);
   const code = await followRollout({
     api,
@@ -52,6 +53,8 @@ export async function stopUsers(covering: Covering, { signal }: Interrupt): Prom
     action: `Cannot stop the services of "${application}" that use its folders`,
     call: (options) => api.client(AppService).stop({ application, services }, options),
   }, { ...io, out: () => Promise.resolve() });
+  stopped.isSettled = true;
+  await journal.save();
   if (code === exitCode.ok) return;
   throw new CommandError(`${action}: its services must stop before their folders are copied`);
 }

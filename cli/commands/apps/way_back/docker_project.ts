@@ -19,13 +19,23 @@ import {
 import { findDocker, idMapsOfEngine, localEngine } from "../docker/survey.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import { serviceNameOf } from "../../../parse/values.ts";
+import type { Journal } from "../journal/changes.ts";
 import type { Leaving } from "./leaving.ts";
+
+/** What leads to the project in Docker. */
+type Located = Pick<Leaving, "options" | "io"> & {
+  project: { application: { name: string }; folder: string };
+};
 
 /**
  * Returns the folders of Docker's volumes; none if the project has only folders, or the machine has no Docker. Compose creates the containers that are missing, because
  * only a container can have an anonymous volume.
  */
-export async function volumeDestinations(leaving: Leaving, signal: AbortSignal): Promise<Destination[]> {
+export async function volumeDestinations(
+  leaving: Leaving & { journal: Journal },
+  signal: AbortSignal,
+): Promise<Destination[]> {
   const { project: { application: { name: application, services } }, io } = leaving;
   const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
   if (names.length === 0 || DockerEngine.find(io) === undefined) return [];
@@ -42,6 +52,7 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
   await withoutBarrier(() => engine.compose([...composeFlags(leaving.options, io), "create"], signal), {
     application,
     engine,
+    journal: leaving.journal,
   });
   const { docker, project } = await findDocker(leaving);
   const found = new Map<string, Destination>();
@@ -73,7 +84,7 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
 }
 
 /** Throws if Docker runs a container of the project, or one that can write to these destinations. */
-export async function requireStopped(destinations: readonly Destination[], leaving: Leaving): Promise<void> {
+export async function requireStopped(destinations: readonly Destination[], leaving: Located): Promise<void> {
   const docker = await stateOf(leaving);
   const own = projectOf(docker, leaving)?.containers ?? [];
   const paths = destinations.map(({ path }) => path);
@@ -87,7 +98,7 @@ export async function requireStopped(destinations: readonly Destination[], leavi
 }
 
 /** Lets Docker's containers start again, with the restart policies of the Compose files, which the move has changed. */
-export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Promise<void> {
+export async function restorePolicies(leaving: Located, signal: AbortSignal): Promise<void> {
   const docker = await stateOf(leaving);
   const project = projectOf(docker, leaving);
   const engine = DockerEngine.find(leaving.io)!;
@@ -104,6 +115,20 @@ export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Pr
   }
 }
 
+/** Runs `docker compose up -d` for all services `except` some, by their names in the cluster. Returns false if the machine has no Docker. */
+export async function startProject(
+  { options, io }: Located,
+  { except, signal }: { except: readonly string[]; signal: AbortSignal },
+): Promise<boolean> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return false;
+  const flags = composeFlags(options, io);
+  const keys = (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
+  const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
+  await engine.compose([...flags, "up", "--detach", "--", ...wanted], signal);
+  return true;
+}
+
 /** Returns the policy that Compose gives the containers of a service, as `docker update` takes it. */
 function policyOf(
   { restart = "no", deploy }: {
@@ -116,7 +141,7 @@ function policyOf(
   return { none: "no", any: "always" }[condition] ?? (attempts ? `${condition}:${attempts}` : condition);
 }
 
-async function stateOf({ io }: Leaving): Promise<DockerState> {
+async function stateOf({ io }: Located): Promise<DockerState> {
   const state = await DockerEngine.find(io)?.state().catch((error) => {
     // Folders need no engine, but one that runs may be using them.
     if (!isEngineStopped(error)) throw error;
@@ -124,7 +149,7 @@ async function stateOf({ io }: Leaving): Promise<DockerState> {
   return state ?? { containers: [], volumes: [] };
 }
 
-function projectOf(docker: DockerState, leaving: Leaving): DockerProject | undefined {
+function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {
   return projectsNamed(leaving.project.application.name, {
     projects: projectsOf(docker),
     folders: projectFolders(leaving),

@@ -1,11 +1,12 @@
 /**
  * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes named volumes to Docker's
  * (docker_project.ts). Real paths stay as they are. No path changes until all copies are complete, and the cluster has noted that its volumes
- * are outdated. From then on, a repetition only installs the copies that are left. See docs/guides/moving-in.md.
+ * are outdated. From then on, a repetition only installs the copies that are left. If the command dies, its guard starts the
+ * application again, or, once that is removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
  */
 
 import { ConnectError } from "@connectrpc/connect";
-import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
+import type { Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
 import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
 import { originalText } from "../../../../agent/spec/home/home_text.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
@@ -13,8 +14,6 @@ import { ClusterService } from "../../../../proto/gen/cluster/services/api/clust
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
-import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
@@ -26,18 +25,36 @@ import type { TargetOptions } from "../../lifecycle/targets.ts";
 import { readProject } from "../read_project.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
 import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
+import type { Departure } from "../journal/changes.ts";
 import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { rootAccess } from "../mounts/root.ts";
 import { ask } from "../question.ts";
+import {
+  beginCopies,
+  finishCopies,
+  installCopies,
+  isOutdated,
+  openCopies,
+  receiveCopies,
+  removeReleased,
+} from "./copies.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
 import type { Leaving } from "./leaving.ts";
 import { strayEntries } from "./stray_entries.ts";
 import { DockerEngine } from "../docker/engine.ts";
 
-type Writing = Leaving & { journal: CommandJournal; graceMs?: number; signal: AbortSignal };
+const GOES_ON =
+  "it is too late to undo this: the way back continues in the background, and starts the project in Docker\n";
+
+type Writing = Leaving & {
+  application: string;
+  journal: CommandJournal;
+  graceMs?: number;
+  signal: AbortSignal;
+};
 
 /** Runs `hypercore down --to-docker`. */
 export async function toDocker(
@@ -69,7 +86,13 @@ export async function toDocker(
   await journal.awaitEarlier(name);
   const { leaving, folders } = await plan({ project, options, action, root, api, io }).catch(fail);
   using interrupt = untilInterrupted(io);
-  await carryOut(folders, { ...leaving, journal, graceMs: options.grace, signal: interrupt.signal }).catch(
+  await carryOut(folders, {
+    ...leaving,
+    application: name,
+    journal,
+    graceMs: options.grace,
+    signal: interrupt.signal,
+  }).catch(
     (error) => {
       throw interrupt.error(action, () => fail(error));
     },
@@ -197,124 +220,89 @@ async function confirm(
 }
 
 async function carryOut(folders: readonly Destination[], writing: Writing): Promise<void> {
-  const { project: { application: { name: application } }, journal, root, api, io, signal } = writing;
-  const destinations = [...folders, ...await volumeDestinations(writing, signal)];
-  await requireStopped(destinations, writing);
+  const { journal, signal } = writing;
   using held = new DisposableStack();
-  const copies = await openCopies(destinations, { ...writing, held });
-  // The copy for a mount point has taken its cover off, to reach the disk below.
-  await api.client(CoverService).settle({ application });
+  const copies: PlainCopy[] = [];
+  let departure: Departure;
   await journal.begin([writing]);
   try {
-    await fillCopies(copies, writing);
+    const destinations = [...folders, ...await volumeDestinations(writing, signal)];
+    await requireStopped(destinations, writing);
+    copies.push(...await openCopies(destinations, { ...writing, held }));
+    await beginCopies(copies, writing);
+    departure = await depart(copies, writing);
+    await receiveCopies(copies, writing);
   } catch (error) {
-    await undo(copies, writing);
-    held.dispose();
-    await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+    await undo(copies, { ...writing, held });
     throw error;
   }
   try {
-    await api.client(AppService).markOutdated({
-      application,
-      volumes: destinations.map(({ volume }) => volume),
-    });
-    for (const copy of copies) {
-      const kept = await copy.install();
-      if (kept !== undefined) {
-        await io.err(formatLines([`the former ${copy.destination.path} is kept at ${kept}`]));
-      }
-    }
-    held.dispose();
-    await root.putOriginalsBack(); // only the consents that no deployment has used are left
-    await api.client(CoverService).settle({ application });
+    await installCopies(copies, { ...writing, held });
+    departure.isInstalled = true;
+    await journal.save();
     await restorePolicies(writing, signal);
+    await removeReleased(departure.released, writing);
+    signal.throwIfAborted();
   } catch (cause) {
-    await journal.end("failed");
+    if (signal.aborted) await writing.io.err(GOES_ON);
+    else await journal.end("failed");
     throw new Error(`${reasonOf(cause)}; repeat this command before you start Docker`, { cause });
   }
+  await report(departure, writing);
   await journal.end("succeeded");
-  const released = copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination);
-  // Otherwise a shell that is still in such a folder would go on reading the volume.
-  for (const { volume: name } of released) {
-    await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch((error) =>
-      io.err(
-        formatLines([
-          `warning: ${reasonOf(error)}; later, "hypercore volume remove ${name}" deletes that outdated copy`,
-        ]),
-      )
-    );
-  }
-  await report({ destinations, released }, writing);
 }
 
-/** Returns the copies that are still to be installed. Docker may have written to the others since. */
-async function openCopies(
-  destinations: readonly Destination[],
-  writing: Writing & { held: DisposableStack },
-): Promise<PlainCopy[]> {
-  const { volumes, node, root, api, held, signal } = writing;
-  const copies: PlainCopy[] = [];
-  for (const destination of destinations) {
-    const { volume: name } = destination;
-    const isHere = volumes.some((each) => each.name === name && each.node === node);
-    const remote = isHere
-      ? undefined
-      : await api.client(VolumeService).list({ name, sizes: true }, { signal, timeoutMs: 0 });
-    const copy = held.use(
-      await root.plainCopy({
-        ...destination,
-        remoteBytes: remote && Number(remote.volumes.at(0)?.sizeBytes ?? 0),
-      }),
-    );
-    if (!isOutdated(copy, writing) || await copy.isPending()) copies.push(copy);
-    else {
-      await copy.discard();
-      await writing.io.err(
-        formatLines([
-          `note: ${destination.path} stays as it is, since an earlier run has returned that data; empty it to get that again`,
-        ]),
-      );
-    }
-  }
-  return copies;
-}
-
-/** Copies while the application runs, stops it for the last changes, and removes it. */
-async function fillCopies(copies: readonly PlainCopy[], writing: Writing): Promise<void> {
-  const { project: { application: { name: application } }, journal, api, io, signal } = writing;
-  const local = copies.filter(({ destination }) => destination.remoteBytes === undefined);
-  const announce = ({ destination }: PlainCopy) =>
-    io.err(formatLines([`copying the files for ${destination.path}`]));
-  await PlainCopy.requireRoom(copies, signal);
-  for (const copy of local) await announce(copy).then(() => copy.begin(signal));
-  for (const copy of local) await copy.catchUp(signal);
-  await requireStopped(copies.map(({ destination }) => destination), writing);
+/** Stops the application, copies its last changes on this node, and removes it. Returns what the journal has for the remaining steps. */
+async function depart(copies: readonly PlainCopy[], writing: Writing): Promise<Departure> {
+  const { application, project: { folder }, journal, api, io, signal } = writing;
+  const cwd = io.cwd(); // a covered folder cannot be entered after its last copy
+  const destinations = copies.map(({ destination }) => destination);
+  await requireStopped(destinations, writing);
   const state = await findApplication(api, application, signal);
+  const services = state?.services ?? [];
+  const running = services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
   if (state !== undefined) {
-    const services = state.services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) =>
-      name
-    );
-    await journal.add("stoppedServices", { application, services });
+    const stopped = { application, services: running, isSettled: false };
+    await journal.add("stoppedServices", stopped);
     await io.err(`stopping ${application}\n`);
     await change("stop", writing);
+    stopped.isSettled = true;
   }
-  await allDone(local.map((copy) => copy.finish(signal)));
+  await finishCopies(copies, writing);
   await requireOwnVolumes(writing);
+  signal.throwIfAborted();
+  const departure = {
+    application,
+    folder,
+    cwd,
+    env: io.environment(),
+    destinations,
+    released: copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination.volume),
+    wasRunning: running.length > 0 && state?.status !== "stopped",
+    idleServices: services.map(({ name }) => name).filter((name) => !running.includes(name)),
+  };
+  await journal.add("departures", departure);
   if (state !== undefined) await change("remove", writing);
-  // A plain volume is exported only once no workload has it.
-  for (const copy of copies.filter((each) => !local.includes(each))) {
-    await announce(copy).then(() => copy.receive(archiveOf(copy.destination, writing), signal));
-  }
+  return departure;
 }
 
-async function undo(copies: readonly PlainCopy[], writing: Writing): Promise<void> {
-  const { project: { application: { name } }, journal, api, io } = writing;
+/** Starts the application again. If that is removed already, leaves an interrupted command to its guard. */
+async function undo(
+  copies: readonly PlainCopy[],
+  writing: Writing & { held: DisposableStack },
+): Promise<void> {
+  const { application, journal, held, api, io, signal } = writing;
   await undoChanges(journal, writing);
+  const isRemoved = journal.changes.stoppedServices.length > 0 &&
+    await findApplication(api, application) === undefined;
+  if (isRemoved && signal.aborted) return await io.err(GOES_ON);
   await journal.end("failed");
   for (const copy of copies) if (!isOutdated(copy, writing)) await copy.discard();
-  if (journal.changes.stoppedServices.length === 0 || await findApplication(api, name) !== undefined) return;
+  held.dispose();
+  await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+  if (!isRemoved) return;
   await io.err(
-    `warning: "${name}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"\n`,
+    `warning: "${application}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"\n`,
   );
 }
 
@@ -325,21 +313,8 @@ async function change(verb: "stop" | "remove", { project, graceMs, api }: Writin
   }
 }
 
-async function* archiveOf(
-  { volume: name }: Destination,
-  { api, signal }: Writing,
-): AsyncGenerator<Uint8Array> {
-  for await (
-    const { data } of api.client(VolumeService).export({ name }, { signal, timeoutMs: 0 })
-  ) yield data;
-}
-
-function isOutdated({ destination }: PlainCopy, { known }: Leaving): boolean {
-  return Object.hasOwn(known.folders?.outdated ?? {}, destination.volume);
-}
-
 async function report(
-  { destinations, released }: Record<"destinations" | "released", readonly Destination[]>,
+  { destinations, released }: Departure,
   { project, known, node, volumes, io }: Leaving,
 ): Promise<void> {
   const { name, services } = project.application;
@@ -351,7 +326,7 @@ async function report(
     ...(known.folders?.origins ?? []).map(({ volume }) => volume),
     ...volumes.map(({ name }) => name),
   ]);
-  const outdated = [...written].filter((each) => !released.some(({ volume }) => volume === each));
+  const outdated = [...written].filter((each) => !released.includes(each));
   await io.err(formatLines([
     ...Array.from(
       all.difference(written),
