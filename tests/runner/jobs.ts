@@ -10,7 +10,8 @@ const TIMEOUT_MS = 20 * 60_000;
 /** Number of lines that are shown of a process which has ended without a list of errors. */
 const TAIL_LINES = 60;
 /** Saves CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
-const FEW_COLLECTIONS = "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
+export const FEW_COLLECTIONS =
+  "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
 
 /** Script that runs a command, and then prints its CPU seconds in user and kernel mode. */
 const TIMED = 'TIMEFORMAT="CPU seconds: %0U %0S"; time "$@"';

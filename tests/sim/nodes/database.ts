@@ -148,7 +148,8 @@ export class Database {
     if (!await machine.dataPath.sync().then(() => true, () => false)) return undefined;
     for (const each of this.#machines) {
       for (const image of each.images.values()) {
-        if ((await image.read([0])).includes(content)) found.add(each);
+        // Deno searches a string much faster than a buffer.
+        if ((await image.read([0])).toString().includes(content)) found.add(each);
       }
     }
     return [...found];

@@ -1,4 +1,5 @@
 import { fileURLToPath } from "node:url";
+import { FEW_COLLECTIONS } from "../../runner/jobs.ts";
 
 const MAIN = fileURLToPath(new URL("./main.ts", import.meta.url));
 /** Start of a round in a timeline. */
@@ -17,7 +18,7 @@ export interface Simulation {
 export async function simulate(seed: number, faults: readonly string[] = []): Promise<Simulation> {
   const args = ["--seed", String(seed), ...faults.flatMap((name) => ["--fault", name])];
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["run", "--allow-read", "--allow-env", "--no-prompt", MAIN, ...args],
+    args: ["run", "--allow-read", "--allow-env", "--no-prompt", FEW_COLLECTIONS, MAIN, ...args],
   }).output();
   const [timeline, errors] = [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes)),
     parts = timeline.split(ROUND);
