@@ -46,8 +46,12 @@ export const HELP: HelpConfiguration = {
   subcommandTerm: (command) => [command.name(), ...command.aliases()].join(", "),
   groupItems<T extends CommandUnknownOpts | Option>(_all: T[], items: T[], headingOf: (item: T) => string) {
     const has = (name: string) => items.some((item) => item.name() === name);
+    const hasOwnGroup = (name: string) =>
+      items.some((item) => item.name() === name && item instanceof Option && item.helpGroupHeading);
     const groups: [string, string[]][] = items[0] instanceof Option
-      ? has("api") ? [["Options:", []], ["Connection:", CONNECTION_FLAGS]] : []
+      ? has("api")
+        ? [["Options:", []], ["Connection:", CONNECTION_FLAGS.filter((name) => !hasOwnGroup(name))]]
+        : []
       : has("deploy")
       ? Object.entries(COMMAND_GROUPS).map(([heading, names]) => [heading, names.split(" ")])
       : [];

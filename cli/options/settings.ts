@@ -31,7 +31,7 @@ export async function applySettings(
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);
-  const isClient = command.options.some(({ long }) => long === "--api");
+  const isClient = command.name() !== "agent";
   const installed = isClient ? installedSettings(io) : {};
   for (const option of command.options) {
     const flag = option.name();

@@ -37,8 +37,8 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
       await untilRecordsAgree(cluster.nodes);
       return result.out + result.err;
     };
-    await cli(`up --yes ${flags}`);
-    return { cli, cwd, live, sh: (script: string) => shell(`cd "$2" || exit; ${script}`, live, cwd) };
+    const plan = await cli(`up --yes ${flags}`);
+    return { plan, cli, cwd, live, sh: (script: string) => shell(`cd "$2" || exit; ${script}`, live, cwd) };
   }
 
   const both = ["./data:/data", "./Caddyfile:/Caddyfile"];
@@ -63,7 +63,8 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
 
   await step("a covered disk keeps its lost+found, and gets the files back", async () => {
     await shell('mkdir "$1"; mount -t tmpfs -o mode=755 tmpfs "$1"; mkdir "$1/lost+found"', `${dir}/own`);
-    const { cli, sh } = await deploy("own", covered);
+    const { plan, cli, sh } = await deploy("own", covered);
+    assert.match(plan, /^! moves the data of \S+own from the disk at \S+own \(.* free\) to the disk at/m);
     assert.equal(await sh("echo new >data/rows; echo $(ls -A)"), "Caddyfile compose.yaml data");
     await cli("down --to-docker");
     assert.equal(await sh("cat data/rows; rmdir lost+found"), "new");

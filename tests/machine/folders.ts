@@ -17,6 +17,7 @@ const COMPOSE = `
 services:
   web: { image: "busybox:1", stop_grace_period: 1s, volumes: ["./data:/data"] }`;
 const BOOT_ID = "/proc/sys/kernel/random/boot_id";
+const DATA_DISK = "/srv/data-disk";
 const UNIT = "hypercore-folders.service";
 
 /** Notes each change of what a job sees in a folder: the name of its file beside the Compose file, `empty` or `error`. */
@@ -55,8 +56,8 @@ DefaultDependencies=no
 Type=oneshot
 ExecStart=sh -c 'while systemctl list-jobs | grep -q ${UNIT}; do sleep 5; done'
 END
-for disk in slow-disk:nofail,x-systemd.requires=slow.service remote:_netdev; do
-  name=\${disk%:*}; mkdir /srv/$name; mke2fs -q -t ext4 /var/$name.img 16M
+for disk in slow-disk:nofail,x-systemd.requires=slow.service remote:_netdev data-disk:nofail; do
+  name=\${disk%:*}; mkdir /srv/$name; size=16M; [ $name != data-disk ] || size=3G; mke2fs -q -t ext4 /var/$name.img $size
   echo "/var/$name.img /srv/$name ext4 loop,\${disk#*:}" >>/etc/fstab; mount /srv/$name
 done; systemctl daemon-reload`;
 
@@ -71,7 +72,9 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
   await step(t, "the package is installed, and folders are covered", async () => {
     await useRegistry(machine);
     await machine.put([/hypercore_\S+\.deb/.exec(readmeCommand(".deb"))![0]], { from: RELEASE, to: "/root" });
-    await machine.run(`${ADD_DISKS}; dpkg --install hypercore_*.deb; systemctl is-active ${UNIT}`);
+    await machine.run(
+      `${ADD_DISKS}; HYPERCORE_DATA_DIR=${DATA_DISK}/hypercore dpkg --install hypercore_*.deb; systemctl is-active ${UNIT}`,
+    );
     // A single machine can only have offsite backups.
     await machine.run("mkdir /var/offsite; hypercore offsite set /var/offsite");
     // The agent bars bind mounts where it finds Docker.
@@ -114,6 +117,17 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
     await machine.run("sync");
     await restart(machine, "cut");
     assert.deepEqual(await seenUntil(machine, "current"), ["current", "error"]);
+  });
+
+  await step(t, "without its disk, the agent waits, and the folders fail", async () => {
+    await machine.run("mv /var/data-disk.img /var/away.img; sync");
+    await restart(machine, "cut");
+    await machine.run("until systemctl status hypercore | grep -q 'is not mounted at'; do sleep 3; done");
+    assert.deepEqual(await seenUntil(machine, "error"), ["current", "error"]);
+    await assert.rejects(machine.run("hypercore install"), /is not mounted at/);
+    assert.equal(await machine.run(`find ${DATA_DISK} /var/lib/hypercore -mindepth 1`), "");
+    await machine.run(`mv /var/away.img /var/data-disk.img; mount ${DATA_DISK}`);
+    await seenUntil(machine, "current");
   });
 
   await step(t, "during a shutdown, and after a boot with wrong settings and no agent", async () => {

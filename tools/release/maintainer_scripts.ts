@@ -40,8 +40,8 @@ set -e
 [ "$1" = configure ] || exit 0
 if [ -z "$2" ]; then
   { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d ${SERVICE} start; } &&
-    ${EXECUTABLE} install ${LAYOUT_FLAGS} \${HYPERCORE_JOIN:+--join "$HYPERCORE_JOIN"} </dev/null ||
-    echo "hypercore: the agent is not ready; to try again, run: hypercore install\${HYPERCORE_JOIN:+ --join TOKEN@ADDRESS}" >&2
+    ${EXECUTABLE} install ${LAYOUT_FLAGS} \${HYPERCORE_JOIN:+--join "$HYPERCORE_JOIN"} \${HYPERCORE_DATA_DIR:+--data-dir "$HYPERCORE_DATA_DIR"} </dev/null ||
+    echo "hypercore: the agent is not ready; to try again, run: hypercore install\${HYPERCORE_JOIN:+ --join TOKEN@ADDRESS}\${HYPERCORE_DATA_DIR:+ --data-dir $HYPERCORE_DATA_DIR}" >&2
 elif [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   [ -n "$${NO_RESTART_VARIABLE}" ] || deb-systemd-invoke try-restart ${SERVICE} ||

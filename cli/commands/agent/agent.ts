@@ -1,4 +1,5 @@
 import type { AgentConfig } from "../../../agent/config.ts";
+import { awaitDisk, coversHome, missingDisk } from "../../../agent/node/data_disk.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { libc } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
@@ -63,6 +64,13 @@ export async function agent(address: string | undefined, options: AgentOptions, 
     notifying = notifying.then(() => notifyStatus(notifySocket, text))
       .catch((error) => log.warn("cannot notify systemd", { error: reasonOf(error) }));
   try {
+    const absence = missingDisk(options);
+    if (absence !== undefined) {
+      log.warn("waiting for the disk of the data directory", { mountPoint: options.dataMount });
+      await setStatus(`waiting, because ${absence}`);
+      if (!await awaitDisk(options, stopping.signal)) return exitCode.ok;
+      await setStatus(undefined);
+    }
     await runAgent(config, {
       signal: stopping.signal,
       log,
@@ -111,7 +119,7 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
   const log = stderrLog(config);
   const { stopLeftWorkloads } = await import("../../../agent/agent.ts");
   try {
-    await stopLeftWorkloads(config, log);
+    if (missingDisk(options) === undefined) await stopLeftWorkloads(config, log);
     return exitCode.ok;
   } catch (error) {
     log.error("cannot stop the workloads", { error: reasonOf(error) });
@@ -123,11 +131,14 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
 export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
   const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/covers/whole_node.ts");
   if (await isSystemStopping()) {
-    await endLeftJobs(dataDir);
+    await endLeftJobs(coversHome(dataDir));
     return exitCode.ok;
   }
   const command = `${io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath()} agent --guard-folders`;
-  const problems = await blockAtBoot(dataDir, `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`);
+  const problems = await blockAtBoot(
+    coversHome(dataDir),
+    `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`,
+  );
   for (const problem of problems) await io.err(`a covered folder is bare: ${problem}\n`);
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
@@ -137,7 +148,7 @@ export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise
   const { releaseCovers } = await import("../../../agent/storage/covers/whole_node.ts");
   try {
     await checkDataFormat(dataDir);
-    for await (const line of releaseCovers(dataDir)) await io.out(`${line}\n`);
+    for await (const line of releaseCovers(coversHome(dataDir))) await io.out(`${line}\n`);
   } catch (cause) {
     throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
   }

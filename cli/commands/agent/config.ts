@@ -23,7 +23,7 @@ export function agentConfig(
   hostName: string,
   readTextFile: (path: string) => string,
 ): AgentConfig {
-  for (const flag of ["dataDir", "stateDir", "containerdSocket", "identityKey"] as const) {
+  for (const flag of ["dataDir", "dataMount", "stateDir", "containerdSocket", "identityKey"] as const) {
     const path = options[flag];
     if (path !== undefined && !path.startsWith("/")) {
       throw new UsageError(`${flagOf(flag)}: "${path}" is not an absolute path`);

@@ -106,6 +106,9 @@ function addNodeOptions(command: Command) {
   return command
     .addOption(new Option("--data-dir <dir>", "directory for persistent data").default(DEFAULT_DATA_DIR))
     .addOption(
+      new Option("--data-mount <dir>", "mount point of that directory's disk, for which the agent waits"),
+    )
+    .addOption(
       new Option("--state-dir <dir>", "directory for runtime state, which a reboot may delete").default(
         DEFAULT_STATE_DIR,
       ),

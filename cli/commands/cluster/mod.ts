@@ -4,7 +4,7 @@
  * and `dashboard`, which serves the dashboard of a remote agent on this machine.
  */
 
-import { Argument, type Command, Option } from "@commander-js/extra-typings";
+import { Argument, type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -334,7 +334,9 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
 }
 
 function addSshCommands(node: Command, io: Io, finish: Finish): void {
-  clientCommand(node, "add").description("install the agent on a machine over ssh, and make it a member")
+  const add = clientCommand(node, "add");
+  redirectDataDir(add);
+  add.description("install the agent on a machine over ssh, and make it a member")
     .addArgument(
       argument("<machine>", "[user@]host[:port]; the user is root or may use sudo", parseSshDestination),
     )
@@ -357,6 +359,17 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
       const { guard } = await import("../apps/journal/guard.ts");
       finish(await guard(path, io));
     });
+}
+
+/** Makes the flag `--data-dir` set `newDataDir`. The command still finds this machine's own directory by its variable or its settings. */
+function redirectDataDir(add: CommandUnknownOpts): void {
+  const option = add.options.find(({ long }) => long === "--data-dir")!;
+  option.description = "data directory of the new node";
+  option.helpGroup("Options:");
+  add.on("option:data-dir", (path) => {
+    add.setOptionValue("newDataDir", path);
+    add.setOptionValueWithSource("dataDir", option.defaultValue, "default");
+  });
 }
 
 function minUptimeOption() {

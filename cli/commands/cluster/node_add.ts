@@ -4,7 +4,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort, isLoopback } from "../../../runtime/lib/hosts.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { asRoot } from "../../client/ssh.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -13,6 +13,7 @@ import { type AdvertiseAddress, parseHostPort } from "../../parse/host_port.ts";
 import type { SshDestination } from "../../parse/ssh_destination.ts";
 import { versionInfo } from "../../version.ts";
 import { ownExecutable, readCandidate } from "../install/executable.ts";
+import { dataDirProblem } from "../install/layout.ts";
 import { assignments } from "../install/proxy.ts";
 import { joinText } from "./join.ts";
 import { entryFlagsForNode } from "./node_entry.ts";
@@ -28,6 +29,8 @@ const POLL_INTERVAL_MS = 250;
 export interface NodeAddOptions extends ClientOptions {
   advertiseAddr?: AdvertiseAddress;
   binary?: string;
+  /** Data directory of the new node. */
+  newDataDir?: string;
   sshKey?: string;
   yes?: true;
 }
@@ -44,6 +47,8 @@ interface Addition {
 /** Runs `hypercore node add USER@HOST`: copies the executable there, runs `install --join`, and waits until the node is a live member. */
 export async function nodeAdd(destination: SshDestination, options: NodeAddOptions, io: Io): Promise<number> {
   const action = `Cannot add "${destination.login}"`;
+  const problem = options.newDataDir === undefined ? undefined : dataDirProblem(options.newDataDir);
+  if (problem !== undefined) throw new UsageError(`--data-dir: ${problem}`);
   await using login = await SshLogin.open(destination, { io, key: options.sshKey });
   const { bytes } = await readCandidate(options.binary ?? ownExecutable(io, versionInfo().build));
   const api = connectApi(options, io);
@@ -121,10 +126,12 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
 }
 
 /** Returns the further flags of `install`, for a shell. An address has no character that needs more than quotes. */
-function installFlags({ advertiseAddr, yes }: NodeAddOptions): string {
+function installFlags({ advertiseAddr, newDataDir, yes }: NodeAddOptions): string {
   const { host, port } = advertiseAddr ?? {};
   const address = host && port ? formatHostPort({ host, port }) : host;
-  return `${address ? ` --advertise-addr "${address}"` : ""}${yes ? " --yes" : ""}`;
+  return `${address ? ` --advertise-addr "${address}"` : ""}${newDataDir ? ` --data-dir ${newDataDir}` : ""}${
+    yes ? " --yes" : ""
+  }`;
 }
 
 /** Waits until the node that has used a join token is alive. Throws an Error after {@linkcode JOIN_TIMEOUT_MS}. */

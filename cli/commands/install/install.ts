@@ -31,6 +31,7 @@ import {
 import { checkReadsData, isSameFile, ownExecutable, readCandidate } from "./executable.ts";
 import { entryConfig, type EntryFlags } from "../agent/entry_options.ts";
 import { WARNING } from "../agent/options.ts";
+import { chooseDataDisk, planDataDirectory } from "./data_directory.ts";
 import { checkGivenEntry } from "./entry.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
@@ -47,7 +48,7 @@ import { installPackages } from "./packages.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import { checkedProxy, hasProxy, proxyName } from "./proxy.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
+import { type ClientOptions, DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
@@ -69,6 +70,7 @@ export async function install(
   given: InstallOptions & EntryFlags & {
     advertiseAddr?: AdvertiseAddress;
     binary?: string;
+    dataDir?: string;
     join?: string;
     vm?: true;
     yes?: true;
@@ -82,12 +84,22 @@ export async function install(
   const proxy = given.root ? undefined : checkedProxy(io.environment());
   const read = reader(machine);
   const settings = read(SETTINGS_PATH);
-  const agent = await readAgentSettings(read);
+  const present = await readAgentSettings(read);
+  await dataDirOf(machine); // throws while its disk is missing
+  const chosen = options.dataDir === undefined
+    ? {}
+    : chooseDataDisk(options.dataDir, { machine, present: present.dataDir });
+  const agent = { ...present, ...chosen };
+  // systemd prepares the usual one.
+  const isUsual = agent.dataDir === DEFAULT_DATA_DIR && agent.dataMount === undefined;
+  const dataSteps = isUsual ? [] : await planDataDirectory(agent, machine);
   const { join, advertiseAddr: address } = options;
   const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
   const entry = entryConfig(options);
   const { dataDir } = agent;
   const flags = {
+    dataDir: dataDir === present.dataDir ? undefined : dataDir,
+    dataMount: agent.dataMount ?? (present.dataMount && ""),
     join,
     advertiseAddr,
     floatingAddress: entry?.addresses.join() || undefined,
@@ -102,7 +114,7 @@ export async function install(
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
   if (options.dryRun) await readCandidate(binary);
-  else await checkReadsData(binary, { dataDir: await dataDirOf(machine) });
+  else await checkReadsData(binary, { dataDir: machine.root + dataDir });
   const gotPackages = machine.root === "" && await installPackages({
     ...options,
     io,
@@ -123,6 +135,16 @@ export async function install(
     newSettings,
     proxy,
   });
+  steps.unshift(...dataSteps);
+  if (dataSteps.length > 0) {
+    await io.out(
+      `${dataDir} is on ${
+        agent.dataMount
+          ? `the disk at ${agent.dataMount}, for which the agent waits at each boot`
+          : "the system disk"
+      }\n`,
+    );
+  }
   if (proxy !== undefined && !hasProxy(settings ?? "")) {
     await io.out(`the agent will use the proxy ${proxyName(proxy)}\n`);
   }
@@ -173,7 +195,9 @@ export async function uninstall(
       );
     }
   }
-  const steps = planUninstall([...installedFiles(options), ...await networkManagerFiles(machine)], options, {
+  // The path of the file for a data disk does not depend on its mount point.
+  const files = installedFiles(options, { dataMount: "/mnt" });
+  const steps = planUninstall([...files, ...await networkManagerFiles(machine)], options, {
     exists: (path) => existsSync(machine.root + path),
     service,
   });
@@ -216,7 +240,7 @@ async function forPackage<T extends Layout>(
  * new cluster to join if the machine has the keys of one, with which its agent would ignore the token.
  */
 function changedSettings(
-  { join, advertiseAddr, floatingAddress, entryCommand }: GivenSettings,
+  { join, advertiseAddr, floatingAddress, entryCommand, ...disk }: GivenSettings,
   { machine, dataDir }: { machine: Machine; dataDir: string },
 ): string | undefined {
   const present = reader(machine)(SETTINGS_PATH);
@@ -225,6 +249,7 @@ function changedSettings(
   const joining = having(present, "join", join);
   let wanted = having(joining, "advertise-addr", advertiseAddr);
   wanted = having(having(wanted, "floating-address", floatingAddress), "entry-command", entryCommand);
+  wanted = having(having(wanted, "data-dir", disk.dataDir), "data-mount", disk.dataMount);
   const isNewJoin = join !== undefined && (present === undefined || joining !== present);
   if (!isNewJoin || !existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) {
     return wanted === present ? undefined : wanted;

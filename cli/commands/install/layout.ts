@@ -43,11 +43,37 @@ export interface InstalledFile {
 
 /** The values of the agent's flags that `install` takes. */
 export interface GivenSettings {
+  dataDir?: string;
+  dataMount?: string;
   join?: string;
   advertiseAddr?: string;
   /** Separated by commas. */
   floatingAddress?: string;
   entryCommand?: string;
+}
+
+/** Maximum length of the data directory's path. That of a socket in it may have only 107 bytes. */
+const MAX_DATA_DIR_LENGTH = 80;
+
+/** Returns why a path cannot go into the settings, a unit and a command of `node add` as the data directory; undefined if it can. */
+export function dataDirProblem(path: string): string | undefined {
+  if (/^\/[\w./+@-]+$/.test(path) && path.length <= MAX_DATA_DIR_LENGTH) return undefined;
+  return `"${path}" must be an absolute path of at most ${MAX_DATA_DIR_LENGTH} letters, digits and signs of "_./+@-"`;
+}
+
+/**
+ * Returns the file that orders the services after the mount of the data directory's disk, which a shutdown then unmounts after the workloads
+ * have stopped. With `RequiresMountsFor`, systemd would not start the agent when a disk comes too late.
+ */
+function dataDiskFile(dataMount: string): InstalledFile {
+  // As systemd-escape --path does.
+  const name = dataMount.slice(1).replace(/^\.|[^\w./]/g, (sign) => `\\x${sign.charCodeAt(0).toString(16)}`)
+    .replaceAll("/", "-");
+  return {
+    // The agent starts after this service, and stops before it. The file is not the package's, so it belongs in /etc.
+    path: `${DEFAULT_LAYOUT.unitDir}/${SHUTDOWN_SERVICE}.d/data-disk.conf`,
+    text: `[Unit]\nAfter=${name}.mount\n`,
+  };
 }
 
 export function executablePath({ prefix }: Layout): string {
@@ -67,6 +93,7 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
     ...foldersUnitFiles(layout),
+    ...given.dataMount ? [dataDiskFile(given.dataMount)] : [],
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/${zshFolder}/_hypercore`,
@@ -88,7 +115,9 @@ function foldersUnitFiles(layout: Layout): InstalledFile[] {
   ];
 }
 
-function settings({ join, advertiseAddr, floatingAddress, entryCommand }: GivenSettings): string {
+function settings(
+  { join, advertiseAddr, floatingAddress, entryCommand, dataDir, dataMount }: GivenSettings,
+): string {
   const line = (flag: string, value: string | undefined, example: string) =>
     value === undefined ? `#${envName(flag)}=${example}` : `${envName(flag)}=${value}`;
   return `# Settings of the Hypercore agent, also used by commands on this machine. After a change: systemctl restart hypercore
@@ -98,6 +127,10 @@ function settings({ join, advertiseAddr, floatingAddress, entryCommand }: GivenS
 # DNS zone of the workloads. "localhost" is only for browsers on this machine, and only holds until the cluster has a zone:
 # "hypercore settings set cluster-base-url apps.example.org", with *.apps.example.org pointed at the nodes.
 HYPERCORE_CLUSTER_BASE_URL=${INSTALLED_BASE_URL}
+
+# Where the node keeps its keys, images and volumes, and the mount point for which it waits. "hypercore install --data-dir" sets both.
+${line("data-dir", dataDir, DEFAULT_DATA_DIR)}
+${line("data-mount", dataMount, "/mnt/large")}
 
 # Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
 ${line("join", join, "TOKEN@10.0.0.1:7946")}

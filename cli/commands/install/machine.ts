@@ -2,8 +2,10 @@ import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { parseEnv } from "node:util";
 import { runningAgent } from "../../../agent/node/agent_lock.ts";
+import { type DataDisk, missingDisk } from "../../../agent/node/data_disk.ts";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { ProxyChild } from "../../../agent/proxy/process/child.ts";
+import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
@@ -91,6 +93,14 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
       case "remove":
         await Deno.remove(at(step.path), { recursive: step.path === CACHE_DIR });
         return await syncDirectory(dirname(at(step.path)));
+      case "directory":
+        await makeDirectory(at(step.path));
+        await Deno.chown(at(step.path), Deno.uid(), Deno.gid());
+        return await Deno.chmod(at(step.path), 0o700);
+      case "link":
+        if (existsSync(at(step.path))) return; // a disk that has outlived its system disk has the link
+        await Deno.symlink(at(step.target), at(step.path));
+        return await syncDirectory(dirname(at(step.path)));
       case "executable":
         return await replaceExecutable(
           { from: step.from, to: at(step.to), isRunning: step.isRunning },
@@ -112,7 +122,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
       ? ["write", step.to]
       : step.kind === "systemctl"
       ? ["run", "systemctl"]
-      : [step.kind, step.path];
+      : [step.kind === "directory" ? "create" : step.kind, step.path];
     throw new CommandError(`Cannot ${action} "${object}": ${(error as Error).message}`, 1, { cause: error });
   }
 }
@@ -223,8 +233,7 @@ export function missingPackages(
 }
 
 /** Settings of the installed agent that say what it uses of the machine. */
-export interface AgentSettings {
-  dataDir: string;
+export interface AgentSettings extends DataDisk {
   stateDir: string;
   containerdNamespace: string;
   subnet: string;
@@ -254,6 +263,7 @@ export async function readAgentSettings(read: (path: string) => string | undefin
     const setting = (flag: string, usual: string) => env[envName(flag)] || String(file[flag] ?? usual);
     return {
       dataDir: setting("data-dir", DEFAULT_DATA_DIR),
+      dataMount: setting("data-mount", "") || undefined,
       stateDir: setting("state-dir", DEFAULT_STATE_DIR),
       containerdNamespace: setting("containerd-ns", DEFAULT_CONTAINERD_NS),
       subnet: setting("subnet", DEFAULT_SUBNET),
@@ -273,9 +283,16 @@ export async function readAgentSettings(read: (path: string) => string | undefin
   }
 }
 
-/** Returns the path of the installed agent's data directory. Throws as {@linkcode readAgentSettings}. */
+/** Returns the path of the installed agent's data directory. Throws {@linkcode CommandError} for malformed settings, and without its disk. */
 export async function dataDirOf(machine: Machine): Promise<string> {
-  return machine.root + (await readAgentSettings(reader(machine))).dataDir;
+  const { root } = machine;
+  const { dataDir, dataMount } = await readAgentSettings(reader(machine));
+  const absence = missingDisk({ dataDir: root + dataDir, dataMount: dataMount && root + dataMount });
+  if (absence === undefined) return root + dataDir;
+  throw new CommandError(
+    `Cannot use "${dataDir}": ${absence}; mount it. If it is lost, stop the agent, ${RELEASE_FOLDERS}, ` +
+      `and delete ${envName("data-dir")} and ${envName("data-mount")} from ${SETTINGS_PATH}`,
+  );
 }
 
 /** Returns a function that reads a file of the machine: undefined if it is missing. It throws {@linkcode CommandError}. */

@@ -40,6 +40,11 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
         ),
       ),
     )
+    .addOption(
+      onlyFlag(
+        parsed("--data-dir <dir>", "directory for images and volumes, as on a larger disk", absolutePath),
+      ),
+    )
     .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(floatingAddressOption()))
     .addOption(onlyFlag(entryCommandOption()))

@@ -18,6 +18,9 @@ export type Step =
   /** Writes a text file. With `isPrivate`, only its owner can read it. */
   | { kind: "write"; path: string; text: string; isPrivate: boolean }
   | { kind: "remove"; path: string }
+  /** Creates a directory if it is missing, and closes it to all users but root. */
+  | { kind: "directory"; path: string }
+  | { kind: "link"; path: string; target: string }
   /**
    * Copies the executable. With `isRunning`, restarts the service, and rolls back to the previous executable if the restart fails.
    */
@@ -66,7 +69,7 @@ export function planInstall(
     steps.push({ kind: "write", path: SETTINGS_PATH, text: newSettings, isPrivate: true });
   }
   steps.push(...reloadsAfter(changed));
-  const isUnitNew = changed.some(({ path }) => path.endsWith(".service"));
+  const isUnitNew = changed.some(({ path }) => /\.service($|\.d\/)/.test(path));
   if (service !== undefined && isUnitNew) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
   if (executable !== undefined) {
     const isRunning = service?.isActive === true;
@@ -117,6 +120,10 @@ export function stepText(step: Step): string {
     case "write":
     case "remove":
       return `${step.kind} ${step.path}`;
+    case "directory":
+      return `create ${step.path}`;
+    case "link":
+      return `link ${step.path} to ${step.target}`;
     case "executable":
       return `write ${step.to}${step.isRunning ? ", restart the agent" : ""}`;
     case "systemctl":

@@ -12,6 +12,7 @@ const ADDRESS = TestLan.address(1);
 const FLOATING = "10.77.0.100";
 const LOGIN = `root@${ADDRESS}`;
 /** A proxy that does not exist, and that neither ssh:// nor the traffic between nodes may use. */
+const DATA_DIR = "/var/lib/hypercore/node";
 const PROXY = "http://ann:s3cret@proxy.test:3128";
 
 Deno.test("a machine is added and used over ssh", async (t) => {
@@ -26,7 +27,9 @@ Deno.test("a machine is added and used over ssh", async (t) => {
   const logins = () => read("sshd.log").split("Accepted publickey").length - 1;
   const join = () => parseEnv(read("default/hypercore")).HYPERCORE_JOIN!;
   const add = (login = LOGIN, env = {}) =>
-    n1.cli(["node", "add", login, "--binary", machine.executable], { env: { ...machine.env, ...env } });
+    n1.cli(["node", "add", login, "--binary", machine.executable, "--data-dir", DATA_DIR], {
+      env: { ...machine.env, ...env },
+    });
   const env = { ...machine.env, HYPERCORE_API: `ssh://${LOGIN}`, HTTPS_PROXY: PROXY };
   const remote = (args: string[], options: CliOptions = {}) =>
     n1.cli(args, { ...options, env: { ...env, ...options.env } });
@@ -61,6 +64,7 @@ Deno.test("a machine is added and used over ssh", async (t) => {
     const adding = add(LOGIN, { https_proxy: PROXY });
     await until("the settings have a new token", () => join() !== before.join);
     assert.equal(parseEnv(read("default/hypercore")).HYPERCORE_FLOATING_ADDRESS, FLOATING);
+    assert.equal(parseEnv(read("default/hypercore")).HYPERCORE_DATA_DIR, DATA_DIR);
     n2.wrapper = [
       "env",
       `HYPERCORE_JOIN=${join()}`,

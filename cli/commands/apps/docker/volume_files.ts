@@ -2,7 +2,7 @@
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
-import { diskUsage } from "../mounts/disk_usage.ts";
+import { diskUsage } from "../mounts/disks.ts";
 import type { DockerVolume } from "./engine.ts";
 
 /**

@@ -19,7 +19,7 @@ import { isIncomplete } from "../copy_record.ts";
 import type { CopiedFolder, Deployment } from "../deployment.ts";
 import type { Paragraph } from "../question.ts";
 import { usedPaths } from "./cover_facts.ts";
-import { diskUsage } from "./disk_usage.ts";
+import { diskUsage } from "./disks.ts";
 import { rememberedExclusions } from "./exclusions.ts";
 import { type CoverFacts, foldersAround, obstacleOf } from "./folders_to_cover.ts";
 import { planSharedVolumes } from "./shared_volumes.ts";

@@ -11,10 +11,11 @@ import type { Deployment } from "../deployment.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { checkMove, describeMove, planMove } from "../docker/mod.ts";
 import { pathsInDocker } from "../docker/other_projects.ts";
-import type { MovePlan } from "../docker/plan.ts";
+import { type MovePlan, volumeFolders } from "../docker/plan.ts";
 import type { JointMove } from "../docker/survey.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
+import { diskChangeParagraph } from "../mounts/disks.ts";
 import { pathsParagraph, shownPaths } from "../mounts/plan_text.ts";
 import { checkProjectFolder, planHome } from "../mounts/home.ts";
 import { confirmGrants, confirmReverts } from "../mounts/home_questions.ts";
@@ -88,6 +89,7 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
     cover.paragraph,
     mounts.sharing,
     moving?.paragraph,
+    diskChangeParagraph([...cover.folders, ...move ? volumeFolders(move) : []], deployment),
   ].filter((each) => each !== undefined);
   const json = {
     ...consent.reaches.length > 0 && { reaches: consent.reaches },

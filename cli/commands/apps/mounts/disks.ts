@@ -1,0 +1,48 @@
+/** The disks of this machine on which folders are. */
+
+import { statfsSync } from "node:fs";
+import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { formatBytes, formatLines } from "../../../output/mod.ts";
+import type { CopiedFolder, Deployment } from "../deployment.ts";
+import type { Paragraph } from "../question.ts";
+import { isRootOnNode } from "./root.ts";
+
+/** Says which folders leave their disks, because volumes are in the data directory. Returns undefined if none does. */
+export function diskChangeParagraph(
+  folders: readonly CopiedFolder[],
+  deployment: Pick<Deployment, "options" | "io">,
+): Paragraph | undefined {
+  if (folders.length === 0 || !isRootOnNode(deployment)) return undefined;
+  const { dataDir } = deployment.options;
+  const table = readMountTable();
+  const diskOf = (path: string) => mountsAt(path, table)[0];
+  const target = diskOf(realPath(`${dataDir}/volumes`));
+  const leaving = folders.filter(({ path }) => diskOf(path).device !== target.device);
+  if (leaving.length === 0) return undefined;
+  const lines = leaving.map(({ label, path }) =>
+    `! moves the data of ${label} from the disk at ${withRoom(diskOf(path).path)} to the disk at ${
+      withRoom(target.path)
+    }`
+  );
+  return {
+    text: formatLines(lines),
+    needsConsent: true,
+    isOnce: true,
+    general: [
+      `Volumes are in the data directory, ${dataDir}. "hypercore install --data-dir" gives a new node another one.`,
+    ],
+  };
+}
+
+function withRoom(mountPoint: string): string {
+  const { bavail, bsize } = statfsSync(mountPoint);
+  return `${mountPoint} (${formatBytes(bavail * bsize)} free)`;
+}
+
+/** Returns the disk space that a folder or file of this machine takes, bytes; zero if it is missing. */
+export async function diskUsage(path: string): Promise<number> {
+  // Files that disappear meanwhile make du fail, but it still prints the sum.
+  const du = new Deno.Command("du", { args: ["--summarize", "--block-size=1", "--", path], stderr: "null" });
+  return parseInt(new TextDecoder().decode((await du.output()).stdout)) || 0;
+}

@@ -1,0 +1,80 @@
+/** `install --data-dir`: checks the directory, and finds the disk for which the agent must wait. See agent/node/data_disk.ts. */
+
+import { existsSync, readdirSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { ALLOWLIST_FILE } from "../../../agent/node/allowances.ts";
+import { BOOT_DATA_DIR, type DataDisk } from "../../../agent/node/data_disk.ts";
+import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
+import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
+import { isWithin } from "../../../agent/spec/mounts.ts";
+import { coversObstacle } from "../../../agent/storage/covers/whole_node.ts";
+import { mountsAt } from "../../../runtime/volumes/mount_table.ts";
+import { statOf } from "../../compose/local_files.ts";
+import { realPath } from "../../compose/reaches.ts";
+import { CommandError } from "../../exit.ts";
+import { dataDirProblem } from "./layout.ts";
+import { type Machine, reader } from "./machine.ts";
+import type { Step } from "./plan.ts";
+
+/** What a directory may contain before its first agent has run. */
+const HARMLESS = ["lost+found", ALLOWLIST_FILE, "covers"];
+
+/**
+ * Returns the real path of the directory that the user has given, with its disk. `present` is that of the settings.
+ * Throws {@linkcode CommandError} if it cannot be used.
+ */
+export function chooseDataDisk(
+  given: string,
+  { machine, present }: { machine: Machine; present: string },
+): DataDisk {
+  const { root } = machine;
+  const dataDir = given === present ? given : realPath(root + given).slice(root.length);
+  const problem = dataDirProblem(dataDir) ?? unmountedDisk(dataDir, machine) ??
+    (dataDir === present ? undefined : changeProblem(root + dataDir, root + present));
+  if (problem !== undefined) throw new CommandError(`Cannot use the data directory "${given}": ${problem}`);
+  const [{ path }] = mountsAt(realPath(root + dataDir));
+  return { dataDir, dataMount: isWithin(root + BOOT_DATA_DIR, path) ? undefined : path.slice(root.length) };
+}
+
+/** Returns the steps that prepare a data directory. Throws {@linkcode CommandError} if a new node would inherit the covers of a former one. */
+export async function planDataDirectory(
+  { dataDir, dataMount }: DataDisk,
+  { root }: Machine,
+): Promise<Step[]> {
+  const isNew = !existsSync(`${root}${dataDir}/${FORMAT_FILE}`);
+  const obstacle = isNew ? await coversObstacle(root + BOOT_DATA_DIR) : undefined;
+  if (obstacle !== undefined) {
+    throw new CommandError(`Cannot use the data directory "${dataDir}": ${obstacle}`);
+  }
+  const steps: Step[] = [];
+  if (isNew && ((statOf(root + dataDir)?.mode ?? 0) & 0o777) !== 0o700) {
+    steps.push({ kind: "directory", path: dataDir });
+  }
+  if (dataMount !== undefined && !existsSync(`${root}${dataDir}/covers`)) {
+    const target = `${BOOT_DATA_DIR}/covers`;
+    steps.push({ kind: "directory", path: target }, { kind: "link", path: `${dataDir}/covers`, target });
+  }
+  return steps;
+}
+
+function unmountedDisk(dataDir: string, machine: Machine): string | undefined {
+  const listed = (reader(machine)("/etc/fstab") ?? "").matchAll(/^[ \t]*[^#\s]\S*[ \t]+(\/\S+)/gm);
+  const missing = Array.from(listed, ([, path]) => resolve(path)).find((path) =>
+    isWithin(dataDir, path) && mountsAt(machine.root + path)[0].path !== machine.root + path
+  );
+  return missing && `its disk is not mounted; run "mount ${missing}"`;
+}
+
+function changeProblem(path: string, present: string): string | undefined {
+  if (existsSync(`${present}/${FORMAT_FILE}`)) {
+    return `this node has its keys and volumes in ${present}, and would start without them. Take its data away with ` +
+      `"hypercore node remove" or "down --to-docker"; then stop its agent, ${RELEASE_FOLDERS}, and delete that directory`;
+  }
+  if (!statOf(dirname(path))?.isDirectory) {
+    return `there is no folder ${dirname(path)}; mount its disk, or create it`;
+  }
+  if (!existsSync(path) || existsSync(`${path}/${FORMAT_FILE}`)) return undefined;
+  if (!statOf(path)!.isDirectory) return "it is no folder; name a new or empty one";
+  if (readdirSync(path).every((name) => HARMLESS.includes(name))) return undefined;
+  return `it has other files, which the agent might delete; name a new folder, such as ${path}/hypercore`;
+}
