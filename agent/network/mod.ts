@@ -31,7 +31,7 @@ const HOLD_MS = 2_000;
 export interface HostPortsOptions {
   proxy: Proxy;
   networks: Pick<ContainerNetworks, "ports">;
-  later: Pick<PublishedPortsOptions, "isAddressOf"> & {
+  later: Pick<PublishedPortsOptions, "isAddressOf" | "nodeSubnets"> & {
     /** Returns the port for requests from the proxies of other nodes, once it is open. */
     hopPort: () => number | undefined;
   };
@@ -39,8 +39,8 @@ export interface HostPortsOptions {
 
 /** Opens the published ports of this machine. They stay as the last agent left them until the node serves clients. */
 export function openHostPorts({ config }: NodeContext, options: HostPortsOptions): PublishedPorts {
-  const { proxy, networks, later: { hopPort, isAddressOf } } = options;
-  return openPorts(config, { proxy, kernel: networks.ports, hopPort, isAddressOf });
+  const { proxy, networks, later: { hopPort, isAddressOf, nodeSubnets } } = options;
+  return openPorts(config, { proxy, kernel: networks.ports, hopPort, isAddressOf, nodeSubnets });
 }
 
 /** Restores the private networks of the adopted workloads, so that they find each other before the cluster is there. */

@@ -94,6 +94,7 @@ export class LaterWings {
 
   readonly isAddressOf = (nodeId: string, address: string) =>
     this.#require("wings").cluster.subnets.isAddressOf(nodeId, address);
+  readonly nodeSubnets = () => this.#require("wings").cluster.subnets.claimed;
   readonly scopesOf = (workload: Workload) =>
     this.#require("wings").scheduling.apps.replicaBackups.scopesOf(workload);
   readonly move = (id: string, signal: AbortSignal) =>

@@ -10,6 +10,7 @@ import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import type { DomainNetwork } from "../network/certificates/domain_check.ts";
 import type { NetworkWing } from "../network/mod.ts";
+import type { PublishedPorts } from "../network/ports/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
 import type { Images } from "../storage/images/images.ts";
@@ -30,9 +31,8 @@ import { openRemoval } from "./removal/mod.ts";
 import { Settings } from "./settings/mod.ts";
 
 export interface OperationsOptions
-  extends
-    Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">,
-    Pick<OwnNetworkOptions, "networks" | "ports"> {
+  extends Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">, Pick<OwnNetworkOptions, "networks"> {
+  ports: PublishedPorts;
   keys: Pick<NodeKeys, "enrolment">;
   engine: ContainerEngine;
   images: Images;
@@ -129,6 +129,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
   );
   const { snapshots } = stack.add(openLoss({
+    ports,
     trial,
     settings,
     survey,

@@ -283,6 +283,7 @@ export async function startManager(
     ports: new PublishedPorts({
       proxy,
       kernel: new FakePortForwarding(),
+      nodeSubnets: () => [],
       isAddressOf: () => false,
       bindHosts: ["::"],
       agentPorts: () => [],

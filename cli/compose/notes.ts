@@ -6,7 +6,7 @@ import { positionOf, type Value } from "./value.ts";
 const MAX_LENGTH = 1_000;
 
 /** What a note says about a value. If a plain text repeats, it is printed once, after the keys of all its values. */
-export type Wording = string | Merging & Pick<Note, "text" | "isForClusters">;
+export type Wording = string | Merging & Pick<Note, "text">;
 
 /**
  * Collects the notes about an application, without duplicates. Each method adds one of the {@linkcode NoteKind} with its name, and puts
@@ -62,7 +62,6 @@ function noteOf(kind: NoteKind, value: Value, wording: Wording): Note {
     kind,
     text: lineOf(value, text),
     merging,
-    isForClusters: typeof wording !== "string" && wording.isForClusters,
   };
 }
 

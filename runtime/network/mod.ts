@@ -116,7 +116,7 @@ export class ContainerNetworks implements Network {
   /** Network of the virtual addresses, IPv4 CIDR. */
   readonly virtualNetwork: string;
   readonly sleepGates: SleepGates;
-  readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners">;
+  readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners" | "ipv4OnlyPorts">;
   /**
    * Returns a further subnet (IPv4 CIDR) when all addresses are in use, or throws `exhausted`. It must store the subnet for
    * `furtherSubnets` first. While it is absent, the node gets none.

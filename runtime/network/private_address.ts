@@ -1,4 +1,5 @@
-import { BlockList, isIPv4 } from "node:net";
+import type { BlockList } from "node:net";
+import { nodeModule } from "../deno/modules.ts";
 
 /** Unspecified, private, shared, loopback, link-local, multicast and reserved addresses (RFC 6890). */
 export const PRIVATE_IPV4_NETWORKS: readonly string[] = [
@@ -11,9 +12,15 @@ export const PRIVATE_IPV4_NETWORKS: readonly string[] = [
   "192.168.0.0/16",
   "224.0.0.0/3",
 ];
-const IPV4 = subnets("ipv4", PRIVATE_IPV4_NETWORKS);
+const isPrivateIpv4 = matcher("ipv4", PRIVATE_IPV4_NETWORKS);
 /** The same for IPv6, and IPv4 addresses in its notation. */
-const IPV6 = subnets("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe80::/10", "ff00::/8"]);
+const isPrivateIpv6 = matcher("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe80::/10", "ff00::/8"]);
+
+/**
+ * Source under which a workload sees a public client whose own address cannot be kept. It is in the former anycast prefix of 6to4
+ * (RFC 7526): no client has it, and yet allow lists count it as public (docs/explanations/network.md#the-clients-address).
+ */
+export const STAND_IN_ADDRESS = "192.88.99.104";
 
 /**
  * Addresses of the cloud providers' metadata services, which containers must not reach because they serve the machine's
@@ -49,11 +56,17 @@ export const METADATA_NETWORKS: Readonly<Record<"ipv4" | "ipv6", readonly string
 
 /** Reports whether an IP address leads to this machine or its networks instead of the internet. */
 export function isPrivateAddress(address: string): boolean {
-  return isIPv4(address) ? IPV4.check(address, "ipv4") : IPV6.check(address, "ipv6");
+  return address.includes(":") ? isPrivateIpv6(address) : isPrivateIpv4(address);
+}
+
+/** Returns a test for these networks. It loads `node:net` at its first use, which most of the proxy's workers never make. */
+function matcher(family: "ipv4" | "ipv6", texts: readonly string[]): (address: string) => boolean {
+  let list: BlockList | undefined;
+  return (address) => (list ??= subnets(family, texts)).check(address, family);
 }
 
 function subnets(family: "ipv4" | "ipv6", texts: readonly string[]): BlockList {
-  const list = new BlockList();
+  const list = new (nodeModule("node:net").BlockList)();
   for (const [address, bits] of texts.map((text) => text.split("/"))) {
     list.addSubnet(address, Number(bits), family);
   }

@@ -1,6 +1,7 @@
 import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { ipv4Number } from "../lib/ipv4.ts";
 import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
@@ -8,6 +9,7 @@ import { ipv6Of } from "./ipv6/addresses.ts";
 import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
+import { PRIVATE_IPV4_NETWORKS, STAND_IN_ADDRESS } from "./private_address.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { SleepGates } from "./sleep/mod.ts";
 import type { Wait } from "./sleep/switch_gates.ts";
@@ -71,6 +73,8 @@ export interface PortRules {
   forwardedIpv6?: readonly Ipv6Port[];
   /** Ports of this node's containers to which other nodes may forward. */
   exposed: readonly (ContainerPorts & { address: string })[];
+  /** Subnets of the nodes that may do so, IPv4 CIDR; none if absent. */
+  nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
 }
 
@@ -147,6 +151,14 @@ export class PortForwarding {
     await this.#lock.runExclusive(() => this.#writeIpv6(this.#rules!));
   }
 
+  /** Returns the ports whose IPv6 clients are relayed although a target is on this node, because none is known to listen on IPv6. */
+  ipv4OnlyPorts(): Ipv6Port[] {
+    return (this.#rules?.forwardedIpv6 ?? []).filter((port) =>
+      !port.hasNoRelay && port.targets.length > 0 &&
+      !port.targets.some((address) => this.#listeners.has({ ...port, address }))
+    );
+  }
+
   /** Restores the loop if another program has removed or changed it. Throws `failed`. */
   restore(): Promise<void> {
     return this.#lock.runExclusive(async () => {
@@ -174,8 +186,8 @@ export class PortForwarding {
 
   async #write(rules: PortRules): Promise<void> {
     const { subnet, table } = this.options;
-    const chains = rules.exposed.length > 0 ? [exposingChain(rules.exposed)] : [];
-    if (rules.forwarded.length > 0) {
+    const chains = rules.exposed.length > 0 ? exposingChains(rules) : [];
+    if (needsLoop(rules)) {
       const loopIndex = this.#loopIndex ??= await this.#ensureLoop();
       chains.push(...forwardingChains(rules.forwarded, { subnet, loopIndex }));
     }
@@ -252,6 +264,8 @@ export class PortForwarding {
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
+      // Lets the proxy send from it. Unlike an address, a route is not listed as the machine's. Each agent has its own metric.
+      `route replace local ${STAND_IN_ADDRESS} dev ${exit} metric ${ipv4Number(subnet.gateway)}`,
       ...hasIpv6
         ? [
           `route replace ${LOOP_HOP_IPV6}/128 dev ${entry}`,
@@ -335,18 +349,30 @@ function fragmentingChains(
     exposed.filter(({ protocol, address }) => protocol === "udp" && interfaces.has(address)),
     ({ address }) => interfaces.get(address)!,
   );
-  const toTunnel = `fib daddr oifname "${TUNNEL_INTERFACE}"`;
-  const isLargeReply = ({ containerPort, count }: ContainerPorts) =>
-    `ip length > ${MIN_MTU} udp sport ${range(containerPort, count)} ${toTunnel}`;
+  const toTunnel = [`fib daddr oifname "${TUNNEL_INTERFACE}"`, `ip daddr ${STAND_IN_ADDRESS}`];
+  const largeReplies = ({ containerPort, count }: ContainerPorts) =>
+    toTunnel.map((to) => `ip length > ${MIN_MTU} udp sport ${range(containerPort, count)} ${to}`);
   const hasUdp = forwarded.some(({ protocol }) => protocol === "udp");
   return [
     ...hasUdp ? [chain(portLoopNames(subnet).exit, ["ip protocol udp"])] : [],
-    ...Array.from(servers, ([device, ports]) => chain(device, ports.map(isLargeReply))),
+    ...Array.from(servers, ([device, ports]) => chain(device, ports.flatMap(largeReplies))),
   ];
 }
 
-function exposingChain(exposed: PortRules["exposed"]): Chain {
-  return {
+/**
+ * Returns the source under which the node with a subnet (IPv4 CIDR) sends public clients through the tunnel: the network address, which
+ * is routed back to it and which no container has. Private clients get the next one, the gateway's.
+ */
+function transitAddress(cidr: string): string {
+  return cidr.split("/")[0];
+}
+
+/**
+ * Returns the chains for the clients that other nodes forward. One set both admits a node and gives its public clients the stand-in
+ * address, so that those of a node that is not known yet cannot arrive with a private one.
+ */
+function exposingChains({ exposed, nodeSubnets = [] }: PortRules): Chain[] {
+  return [{
     name: "from_nodes",
     hook: "type nat hook prerouting priority dstnat - 2",
     sets: [{
@@ -356,15 +382,20 @@ function exposingChain(exposed: PortRules["exposed"]): Chain {
         .map(({ address, protocol, containerPort }) =>
           `${address} . ${PROTOCOLS[protocol]} . ${containerPort}`
         ),
-    }],
+    }, { name: "transit", type: "ip saddr", elements: nodeSubnets.map(transitAddress) }],
     rules: [
       `iifname != "${TUNNEL_INTERFACE}" return`,
+      "ip saddr & 255.255.255.254 != @transit return",
       `ip daddr . ${TO_PORT} @exposed ${ADMIT}`,
       ...exposed.filter(({ count }) => count > 1).map(({ address, protocol, containerPort, count }) =>
         `ip daddr ${address} ${protocol} dport ${range(containerPort, count)} ${ADMIT}`
       ),
     ],
-  };
+  }, {
+    name: "public_clients",
+    hook: "type nat hook postrouting priority srcnat - 2",
+    rules: [`iifname "${TUNNEL_INTERFACE}" ip saddr @transit snat to ${STAND_IN_ADDRESS}`],
+  }];
 }
 
 function forwardingChains(
@@ -429,8 +460,12 @@ function forwardingChains(
       "ct direction reply return",
       // Without a route to the target, the packet would take the default route.
       `${IS_PUBLISHED} oifname != ${ours} drop`,
-      `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} ip saddr ${nftNetworks(subnet)} snat to ${subnet.gateway}`,
+      `${IS_PUBLISHED} oifname ${tunnel} ip saddr ${setOf(PRIVATE_IPV4_NETWORKS)} snat to ${subnet.gateway}`,
+      `${IS_PUBLISHED} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
+      // The public clients that the proxy relays.
+      `ip saddr ${STAND_IN_ADDRESS} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
+      `ip saddr ${STAND_IN_ADDRESS} oifname != ${ours} drop`,
       `ip saddr != ${nftNetworks(subnet)} return`,
       `oifname ${ours} return`,
       `oifname "lo" return`,

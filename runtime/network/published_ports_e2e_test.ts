@@ -3,6 +3,7 @@ import { TestHost } from "../../tests/support/host.ts";
 import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { LOOP_TABLE } from "./policy/rules.ts";
+import { STAND_IN_ADDRESS } from "./private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
 import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
 
@@ -22,7 +23,8 @@ connections = []
 while True:
     for s in select.select(tcp + udp + connections, [], [])[0]:
         if s in tcp: connections.append(s.accept()[0]); continue
-        data, peer = s.recvfrom(65535)
+        try: data, peer = s.recvfrom(65535)
+        except ConnectionResetError: data = b""
         if not data: connections.remove(s); continue
         peer = peer or s.getpeername()
         s.sendto(f"{sys.argv[1]}:{s.getsockname()[1]} {peer[0]}".encode().ljust(len(data)), peer)
@@ -123,6 +125,12 @@ Deno.test("the kernel forwards published ports", async (t) => {
   const usual = { hostPort: 8080, containerPort: 80, count: 1, except: [], targets: [a.address] };
   const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks) =>
     ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
+  const exposeTo = (nodeSubnets: string[]) =>
+    farNetworks.ports.set({
+      forwarded: [],
+      exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
+      nodeSubnets,
+    });
 
   await t.step("TCP and UDP share a number, and keep the client's address", async () => {
     await publish();
@@ -214,10 +222,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
 
   await t.step("another node admits only published ports, and sees the first one's gateway", async () => {
     await publish({ targets: [c.address], count: 2 });
-    await farNetworks.ports.set({
-      forwarded: [],
-      exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
-    });
+    await exposeTo(["192.168.127.0/24"]);
     for (const ask of [outside, program, container]) {
       assert.equal(await ask(8080, { session: "far" }), `c:80 ${GATEWAY}`);
     }
@@ -231,6 +236,36 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     for (const bytes of [1_380, 1_450, 3_000]) {
       assert.equal(await outside(8080, { protocol, bytes }), `c:80 ${GATEWAY}`);
     }
+  });
+
+  await t.step("a public client that loses its address never gets a private one", async () => {
+    await using owned = new AsyncDisposableStack();
+    const internet = owned.use(await TestHost.create());
+    const node = "192.0.2.1";
+    await host.connect(internet, { address: node, peerAddress: "192.0.2.2", isDefault: false });
+    const visitor = client(owned, internet.netnsPath);
+    const hidden = `c:80 ${STAND_IN_ADDRESS}`;
+    assert.equal(await visitor(8080, { host: node }), hidden);
+    for (const bytes of [1, 1_380, 60_000]) {
+      assert.equal(await visitor(8080, { host: node, protocol, bytes }), hidden);
+    }
+    assert.equal(await farNetworks.ensureHost(), false);
+
+    const script = new URL("../../agent/proxy/relay/test_relayed_ports.ts", import.meta.url).pathname;
+    const args = ["run", "-A", "--no-check", script, a.address, c.address];
+    const output = owned.use(host.spawn(Deno.execPath(), args, { stdout: "piped" })).stdout.getReader();
+    await output.read();
+    await output.cancel();
+    for (const [port, name] of [[7000, "a"], [7001, "c"]] as const) {
+      for (const protocol of protocols) {
+        assert.equal(await visitor(port, { host: node, protocol }), `${name}:80 ${STAND_IN_ADDRESS}`);
+        assert.equal(await outside(port, { protocol }), `${name}:80 ${GATEWAY}`);
+      }
+    }
+
+    await exposeTo([]);
+    assert.equal(await visitor(8080, { host: node, seconds }), "", "through a node that is not known yet");
+    await exposeTo(["192.168.127.0/24"]);
   });
 
   await t.step("replies follow the routing rule of the address that was called", async () => {
@@ -254,13 +289,13 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     );
     await networks.setPeerSubnets(["10.48.1.0/24"]);
     const ask = client(clients, provider.netnsPath);
-    for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${GATEWAY}`]] as const) {
+    for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${STAND_IN_ADDRESS}`]] as const) {
       await publish({ targets: [address] });
       for (const protocol of [...protocols, ...protocols]) {
         assert.equal(await ask(8080, { host: second, protocol, session: protocol + address }), answer);
       }
       assert.equal(await program(8080, { host: second }), answer.replace(remote, second));
-      assert.equal(await outside(8080), answer.replace(remote, OUTSIDE));
+      assert.equal(await outside(8080), answer.replace(remote, OUTSIDE).replace(STAND_IN_ADDRESS, GATEWAY));
     }
     await sh(host, "ip rule delete table 100; nft delete table ip vpn");
     await networks.ensureHost();
@@ -318,6 +353,14 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     assert.equal(await outside(8080, { session: "far" }), `c:80 ${GATEWAY}`);
   });
 
+  await t.step("the connections of public clients are reset when their node has died", async () => {
+    const list = ["-Htn", "state", "established", "dst", STAND_IN_ADDRESS];
+    const open = async () => (await host.run("nsenter", `--net=${c.netnsPath}`, "ss", ...list)).stdout;
+    assert.notEqual(await open(), "");
+    await far.resetConnections("192.168.127.0/24");
+    await until("the server has none", async () => await open() === "");
+  });
+
   await t.step("the sockets of other programs are found", async () => {
     await python(stack, host.netnsPath, SERVER, "host").read();
     assert.deepEqual(
@@ -371,7 +414,9 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
   await t.step("the clients of other servers reach the node's own socket", async () => {
     await publish({ targets: [old.address] });
     assert.deepEqual([await outside(), await outside({ protocol })], [relayed, relayed]);
+    assert.deepEqual(networks.ports.ipv4OnlyPorts().map(({ hostPort }) => hostPort), [81, 81]);
     await publish({ targets: [old.address, a.address] });
+    assert.deepEqual(networks.ports.ipv4OnlyPorts(), []);
     for (const _ of [1, 2]) assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
   });
 

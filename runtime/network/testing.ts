@@ -47,6 +47,15 @@ export class Site implements AsyncDisposable {
     await this.host.addIpv6(this.outside, { ...this.uplink, address: NODE_IPV6, peerAddress: OUTSIDE_IPV6 });
   }
 
+  /** Resets the connections with a subnet, in a process of its own: the raw socket must be in the node's network namespace. */
+  async resetConnections(cidr: string): Promise<void> {
+    const reset = `import { resetConnections } from "${import.meta.resolve("./resets.ts")}";
+      import { ManagedTable } from "${import.meta.resolve("./tables.ts")}";
+      import { runCommand as run } from "${import.meta.resolve("../lib/command.ts")}";
+      await resetConnections("${cidr}", { run, table: new ManagedTable({ table: "resets", run }) });`;
+    await this.host.run(Deno.execPath(), "eval", reset);
+  }
+
   networks(
     options: Partial<
       Pick<ContainerNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "furtherSubnets" | "log">

@@ -289,12 +289,7 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
     const unaffected = stack.use(connect(near, app, `tcp/${DB}`));
     for (const each of [direct, unaffected]) await each.ask();
     await far.host.run("ip", "link", "set", TUNNEL_INTERFACE, "down");
-    // In a process of its own, because its raw socket must be in the node's network namespace.
-    const reset = `import { resetConnections } from "${import.meta.resolve("./resets.ts")}";
-      import { ManagedTable } from "${import.meta.resolve("./tables.ts")}";
-      import { runCommand as run } from "${import.meta.resolve("../lib/command.ts")}";
-      await resetConnections("${FAR_SUBNET}", { run, table: new ManagedTable({ table: "resets", run }) });`;
-    await near.host.run(Deno.execPath(), "eval", reset);
+    await near.resetConnections(FAR_SUBNET);
     for (const each of [tcp, direct]) assert.equal(await each.ask(""), "reset");
     const open = async () => (await inside(near, local, `ss -Hnt dst ${db.address}`)).stdout;
     await until("the server's end is closed", async () => await open() === "");

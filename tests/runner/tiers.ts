@@ -32,7 +32,7 @@ const WITH_REAL_PARTS = [
   "agent/storage/volumes/(groups|leases|one_history)",
   // Their subject is the real event loop, or timers inside of Deno that no fake clock reaches.
   "agent/(api/(idle|listener)|cluster/peer/upheaval|proxy/http2/stream)",
-  "runtime/deno/(http2_streams|keep_accepting|socket_polling)",
+  "runtime/deno/(connect_from|http2_streams|keep_accepting|socket_polling)",
 ].map((pattern) => new RegExp(`^${pattern}_test\\.ts$`));
 
 /** The folders that Git ignores, and its own. */

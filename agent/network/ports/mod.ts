@@ -41,9 +41,11 @@ type Conflict = PortFailure & { count: number };
 
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
-  kernel: Pick<PortForwarding, "set" | "foreignSockets">;
+  kernel: Pick<PortForwarding, "set" | "foreignSockets" | "ipv4OnlyPorts">;
   /** Reports whether an IPv4 address is in the subnet that another node rightfully holds. */
   isAddressOf: (nodeId: string, address: string) => boolean;
+  /** Returns the subnets of all nodes, IPv4 CIDR. */
+  nodeSubnets: () => readonly string[];
   /** Addresses of the ports that name none; `::` for all. */
   bindHosts: readonly string[];
   agentPorts: () => readonly AgentPorts[];
@@ -53,7 +55,7 @@ export interface PublishedPortsOptions {
 /** Returns the published ports of an agent's machine. For `hopPort`, see {@linkcode agentPorts}. */
 export function openPorts(
   config: AgentConfig,
-  { hopPort, ...parts }: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf"> & {
+  { hopPort, ...parts }: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf" | "nodeSubnets"> & {
     hopPort: () => number | undefined;
   },
 ): PublishedPorts {
@@ -99,6 +101,12 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   /** TCP ports that the kernel forwards from all addresses of this node to its own workloads. */
   get ownTcpPorts(): readonly ServedPort[] {
     return this.#ownTcpPorts;
+  }
+
+  /** Ports of this node's own workloads whose IPv6 clients are relayed, as `FIRST[-LAST][/udp]`. */
+  get ipv4OnlyPorts(): string[] {
+    return this.#options.kernel.ipv4OnlyPorts()
+      .map(({ protocol, hostPort, count }) => hostPortsText({ protocol, hostPort, count }));
   }
 
   /** Throws an Error with port and reason if the agent or another program has one of the ports. */
@@ -197,6 +205,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       waits: this.#waits.next(unshared, { publishers, nowMs: Date.now() }),
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
       forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
+      nodeSubnets: this.#options.nodeSubnets(),
       exposed: publishers.flatMap(({ address, published }) =>
         published.map((port) => ({ ...port, address }))
       ),

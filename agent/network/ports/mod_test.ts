@@ -25,6 +25,7 @@ function node(settings: Partial<PortSettings> = {}, hopPort?: number) {
   const ports = new PublishedPorts({
     proxy,
     kernel,
+    nodeSubnets: () => [],
     isAddressOf: (_, address) => address.startsWith("10.48.1."),
     bindHosts: ["::"],
     agentPorts: () => agentPorts({ ...PORT_SETTINGS, ...settings }, hopPort),

@@ -11,6 +11,7 @@ Deno.test("a port that an outgoing connection has as its source is published", a
   const ports = new PublishedPorts({
     proxy,
     kernel,
+    nodeSubnets: () => [],
     isAddressOf: () => true,
     bindHosts: ["0.0.0.0"],
     agentPorts: () => [],

@@ -1,4 +1,4 @@
-import type { ListeningSocket, PortRules } from "../../../runtime/network/published_ports.ts";
+import type { Ipv6Port, ListeningSocket, PortRules } from "../../../runtime/network/published_ports.ts";
 import type { PortSettings } from "../../spec/agent_ports.ts";
 
 /** The default ports of an agent. */
@@ -17,6 +17,10 @@ export class FakePortForwarding {
   set(rules: PortRules): Promise<void> {
     this.history.push(rules);
     return Promise.resolve();
+  }
+
+  ipv4OnlyPorts(): Ipv6Port[] {
+    return [];
   }
 
   followListeners(): Promise<void> {

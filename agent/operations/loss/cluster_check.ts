@@ -55,6 +55,8 @@ import { type Fate, Forecast } from "./core/forecast.ts";
 import { outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { settingFindings } from "./core/setting_findings.ts";
+import { visitorFindings } from "./core/visitor_findings.ts";
+import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { Settings } from "../settings/mod.ts";
 import { resolveDomains } from "./domain_addresses.ts";
 import { addRefusals, type RefusalsOptions } from "./refusals.ts";
@@ -118,6 +120,7 @@ export class ClusterCheck {
       ...problemsOf(snapshot),
       ...this.#folderFindings(),
       ...entryFindings(snapshot, domains),
+      ...visitorFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
       ...omissions,
       ...sampling,
@@ -172,6 +175,7 @@ export class ClusterCheck {
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...folders,
+      ...visitorFindings({ ...snapshot, workloads }),
       ...firewalls.sort(compareFindings),
     ];
   }
@@ -375,6 +379,7 @@ export interface ProbeOptions {
   images: Pick<Images, "names">;
   copyFiles: Pick<CopyFiles, "refusal">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
+  ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
   trial: Pick<ContainerTrial, "failure">;
   membership: Pick<SerfMember, "members" | "self" | "serf">;
@@ -421,6 +426,7 @@ export async function probeNode(
     portFailures: manager.portFailures.map(({ hostPort, protocol = "tcp", reason }) =>
       `${hostPort}/${protocol}: ${reason}`
     ),
+    ipv4OnlyPorts: options.ports.ipv4OnlyPorts,
     tunnelPaths,
     addressClashes: [...options.subnets?.clashes ?? []],
     limits: (await options.limits?.().catch(fallBack<LimitUse[]>(options, "limits", [])))?.filter(

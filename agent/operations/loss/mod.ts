@@ -29,6 +29,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import { ownApplication, rules, type Scope } from "../../rpc/scope.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
+import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
@@ -72,6 +73,7 @@ export interface LossOptions {
   subnets: Subnets;
   schedules: LimitSources["schedules"];
   tunnel: NodeTunnel | undefined;
+  ports: PublishedPorts;
   prober: PortProber;
   survey: Survey;
   domainNetwork: DomainNetwork;
@@ -104,6 +106,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
   });
   const limits = async () => [...await limitUses(options), ...storeLimits(records)];
   const check = new ClusterCheck({
+    ports: options.ports,
     config,
     dataDir,
     diskReserve,

@@ -1,3 +1,4 @@
+import { BoundConn } from "../../../runtime/deno/connect_from.ts";
 import { endpointsOf, SocketScan } from "../../../runtime/deno/socket_scan.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
@@ -95,6 +96,7 @@ export class Closer implements Watched {
    * truncated data for complete data. Cuts a TLS connection, and closes other kinds of connections normally.
    */
   reset(conn: { close(): void }): void {
+    if (conn instanceof BoundConn) return conn.reset();
     if ("handshake" in conn) return this.cut(conn as Deno.TlsConn);
     const isPlain = "remoteAddr" in conn;
     if (!isPlain || this.#isBlind) closeQuietly(conn);

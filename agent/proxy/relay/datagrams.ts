@@ -74,11 +74,15 @@ export class DatagramSender {
 
 /** A UDP socket that exchanges datagrams with one port of a workload. */
 export class WorkloadDatagrams implements Datagrams {
-  readonly #socket = Deno.listenDatagram({ transport: "udp", hostname: "0.0.0.0", port: 0 });
-  readonly #sender = new DatagramSender(this.#socket);
+  readonly #socket: Deno.DatagramConn;
+  readonly #sender: DatagramSender;
   readonly #buffer = new Uint8Array(DATAGRAM_BYTES);
 
-  constructor(private readonly workload: { hostname: string; port: number }) {}
+  /** `source` is the IPv4 address from which it sends. Throws if this machine lacks it. */
+  constructor(private readonly workload: { hostname: string; port: number }, source = "0.0.0.0") {
+    this.#socket = Deno.listenDatagram({ transport: "udp", hostname: source, port: 0 });
+    this.#sender = new DatagramSender(this.#socket);
+  }
 
   async receive(): Promise<Uint8Array | undefined> {
     try {

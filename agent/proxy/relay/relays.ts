@@ -1,6 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
-import { connectTcp } from "../../../runtime/lib/tcp.ts";
+import { isPrivateAddress, STAND_IN_ADDRESS } from "../../../runtime/network/private_address.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";
@@ -8,7 +8,7 @@ import { closeQuietly, type Conn } from "../io/conn.ts";
 import { isWithin } from "../io/deadlines.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
 import { type Holder, type Occupant, Shares } from "../io/shares.ts";
-import type { Attempt, LocalWorkload } from "../sleep/local_workloads.ts";
+import { type Attempt, dialWorkload, type LocalWorkload } from "../sleep/local_workloads.ts";
 import type { RelayedPort, RelayTable, RelayTarget } from "../types.ts";
 import { type Datagrams, exchangeDatagrams, WorkloadDatagrams } from "./datagrams.ts";
 import { proxyHeader } from "./proxy_protocol.ts";
@@ -88,9 +88,16 @@ export class Relays {
    */
   async serve(client: Deno.TcpConn, ends: Ends): Promise<void> {
     const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
-      const workload = await this.#connectSoon(relay, ends.find, (...to) => this.#dial(...to));
+      // Read once, because the header must follow if the source relies on it. Servers accept it only from addresses that they trust.
+      const { hasProxyProtocol } = ends.find();
+      const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
+      const workload = await this.#connectSoon(
+        relay,
+        ends.find,
+        (target, port, attempt) => this.#dial(target, port, { ...attempt, source }),
+      );
       if (!workload) return;
-      if (ends.find().hasProxyProtocol) await writeAll(workload, proxyHeader(client));
+      if (hasProxyProtocol) await writeAll(workload, proxyHeader(client));
       await this.#pump.run(client, workload, { onBytes: this.#count, onFailure: () => relay.abort() });
     });
     if (!isAdmitted) closeQuietly(client);
@@ -143,7 +150,7 @@ export class Relays {
     const hostname = target.address;
     const conn = this.#isLocal(target)
       ? await this.options.context.workloads.connect({ kind: "tcp", hostname, port }, attempt)
-      : await connectTcp({ hostname, port, autoSelectFamily: false, signal: attempt.signal });
+      : await dialWorkload({ ...attempt, hostname, port });
     conn.setNoDelay(true);
     conn.setKeepAlive(true);
     return conn;
@@ -152,7 +159,7 @@ export class Relays {
   async #dialDatagrams(target: RelayTarget, port: number, attempt: Attempt): Promise<Datagrams> {
     const { workloads } = this.options.context;
     const hostname = this.#isLocal(target) ? await workloads.awake(target.address, attempt) : target.address;
-    return new WorkloadDatagrams({ hostname, port });
+    return new WorkloadDatagrams({ hostname, port }, sourceFor(attempt.client));
   }
 
   #exchange(client: Datagrams, workload: Datagrams): Promise<void> {
@@ -236,6 +243,11 @@ export class Relays {
 type Protocol = RelayedPort["protocol"];
 type Closable = { close(): void };
 type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
+
+/** Returns the address under which a workload sees a relayed client; undefined for the gateway's, which is private. */
+function sourceFor(client: string): string | undefined {
+  return isPrivateAddress(client.split("%")[0]) ? undefined : STAND_IN_ADDRESS;
+}
 
 /** Reports whether a relay without a connection may still get one: its target is starting, is being replaced, or may be on a dead node. */
 function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {

@@ -1,3 +1,4 @@
+import { connectFrom, type TcpStream } from "../../../runtime/deno/connect_from.ts";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { type HopRefusal, Undelivered } from "../http_error.ts";
@@ -50,12 +51,20 @@ export interface Attempt {
   signal: AbortSignal;
   /** Whether it is for a request, which can also wait in routing/waiting.ts. */
   isRequest?: boolean;
+  /** IPv4 address that the workload sees; the gateway's by default. */
+  source?: string;
 }
 
-interface DialTarget {
+interface DialTarget extends Pick<Attempt, "signal" | "source"> {
   hostname: string;
   port: number;
-  signal: AbortSignal;
+}
+
+/** Tries once to connect to a workload on any node. Rejects like `Deno.connect`. */
+export function dialWorkload({ hostname, port, signal, source }: DialTarget): Promise<TcpStream> {
+  return source === undefined
+    ? connectTcp({ hostname, port, autoSelectFamily: false, signal })
+    : connectFrom(source, { hostname, port, signal });
 }
 
 /** The requests that wait for a sleeping workload. */
@@ -260,22 +269,23 @@ export class LocalWorkloads {
    * Connects to a port of a workload. Wakes the workload if it is asleep. Retries refused connections while the workload is
    * starting.
    */
-  async connect({ hostname: address, port }: LocalUpstream, attempt: Attempt): Promise<Deno.TcpConn> {
+  async connect({ hostname: address, port }: LocalUpstream, attempt: Attempt): Promise<TcpStream> {
     const isAwake = this.of(address).held === undefined;
     const hostname = isAwake ? this.#currentOf(address) : await this.awake(address, attempt);
     const workload = this.of(hostname);
     const withinMs = attempt.isRequest && !workload.starting?.isWoken ? RETURN_MS : Infinity;
-    return await this.#dial(workload, { hostname, port, signal: attempt.signal }) ??
+    const { source } = attempt;
+    return await this.#dial(workload, { hostname, port, source, signal: attempt.signal }) ??
       await this.#wait(
         { address, attempt, state: "starting" },
-        (signal) => this.#dialAgain(workload, { hostname, port, signal, withinMs }),
+        (signal) => this.#dialAgain(workload, { hostname, port, source, signal, withinMs }),
       );
   }
 
   async #dialAgain(
     workload: LocalWorkload,
     target: DialTarget & { withinMs: number },
-  ): Promise<Deno.TcpConn> {
+  ): Promise<TcpStream> {
     const { now } = this.options;
     const startedMs = now();
     while (now() - startedMs < target.withinMs) {
@@ -290,9 +300,9 @@ export class LocalWorkloads {
   /** Tries to connect once. Returns undefined if the connection is refused while the workload may still be starting. */
   async #dial(
     workload: LocalWorkload,
-    { hostname, port, signal }: DialTarget,
-  ): Promise<Deno.TcpConn | undefined> {
-    const dial = (signal: AbortSignal) => connectTcp({ hostname, port, autoSelectFamily: false, signal });
+    { hostname, port, source, signal }: DialTarget,
+  ): Promise<TcpStream | undefined> {
+    const dial = (signal: AbortSignal) => dialWorkload({ hostname, port, source, signal });
     if (workload.rush && workload.rush.untilMs < this.options.now()) workload.rush = undefined;
     try {
       const conn = await (workload.rush?.connect({ port, signal }, dial) ?? dial(signal));

@@ -113,25 +113,6 @@ Deno.test("a repeated deploy only counts the lasting warnings that the user has 
   assert.deepEqual(JSON.parse((await project.run(services, "--json")).out).warnings, [lasting, failure]);
 });
 
-Deno.test("the first deploy warns in one line of the ports whose clients can appear with a private address", async () => {
-  await using project = await projectWith({});
-  const services = Object.fromEntries(
-    Object.entries({
-      db: "5432:5432",
-      dns: "53:53/udp",
-      local: "127.0.0.1:6379:6379",
-      url: "80",
-      http: { target: 80, published: 8080, app_protocol: "http" },
-      mail: { target: 25, published: 25, "x-hypercore": { proxy_protocol: true } },
-    }).map(([name, port]) => [name, { image: name, ports: [port] }]),
-  );
-  const site = { image: "site", ports: ["80:80"], "x-hypercore": { domains: ["a.test"] } };
-  const warnings = async (all: object) => (await project.deploy(all)).filter((line) => /^warning/.test(line));
-  assert.match((await warnings(services)).join("\n"), /^warning: clients .* private addresses in db, dns$/);
-  assert.deepEqual(await warnings(services), []);
-  assert.deepEqual(await warnings({ site }), []);
-});
-
 Deno.test("a dropped protection, and the agent's warnings, are printed beyond the five notes", async () => {
   const sent = [
     "db uses /srv/db of n2; what it wrote on n1 is not copied",

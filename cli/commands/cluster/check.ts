@@ -35,7 +35,8 @@ export async function printForecast(
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    for (const finding of findings) {
+    // Right after a deployment, the floating address has not followed the services yet.
+    for (const finding of findings.filter(({ topic }) => topic !== "visitors")) {
       const text = adviceText(finding);
       if (finding.topic === "firewall") {
         await io.err(`warning: the firewall of ${printable(finding.subject)}: ${text}\n`);

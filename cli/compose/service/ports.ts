@@ -192,21 +192,6 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
       );
     }
   }
-  for (const each of services) noteHiddenClients(each, notes);
-}
-
-/** Warns if other nodes forward a port of a service without the client's address, which the HTTP proxy and the PROXY protocol pass on. */
-function noteHiddenClients(read: ReadService, notes: Notes): void {
-  const { publish } = read.service.template!;
-  if (publish.every(({ hostAddress, proxyProtocol }) => proxyProtocol || isLoopback(hostAddress))) return;
-  const sentence = (services: string) =>
-    `clients that reach a published port through another node appear with a private address, so do not trust private addresses in ${services}`;
-  notes.exposure(portsOf(read), {
-    text: sentence(read.key),
-    subject: read.key,
-    sentence,
-    isForClusters: true,
-  });
 }
 
 /** Notes what a service's ports rule out. */

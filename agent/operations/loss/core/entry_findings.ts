@@ -34,10 +34,7 @@ export function entryFindings(
   domains: readonly DomainAddresses[],
 ): Finding[] {
   const members = [...nodes.values()].filter(({ life }) => life !== "revoked");
-  const entries = members.flatMap(({ id, name, life, tags }): EntryNode | [] => {
-    const published = parseEntry(tags[TAG.entry]);
-    return published === undefined ? [] : { ...published, id, name, isSelf: false, isLive: life === "live" };
-  });
+  const entries = entryNodes(members);
   // What only absent nodes have may be a setting that was given up.
   const subjects = subjectsOf(entries.filter(({ isLive }) => isLive));
   const isAlone = members.length === 1;
@@ -46,6 +43,14 @@ export function entryFindings(
     ...subjects.flatMap((subject) => reachFindings(subject, { entries, nodes })),
     ...isAlone ? [] : domains.flatMap((domain) => domainFindings(domain, { members, entries })),
   ];
+}
+
+/** Returns the nodes that have a floating address or an entry command. */
+export function entryNodes(members: readonly NodeInfo[]): EntryNode[] {
+  return members.flatMap(({ id, name, life, tags }): EntryNode | [] => {
+    const published = parseEntry(tags[TAG.entry]);
+    return published === undefined ? [] : { ...published, id, name, isSelf: false, isLive: life === "live" };
+  });
 }
 
 function electionFinding(

@@ -111,8 +111,18 @@ export function portsOf({ containers }: DockerProject): number[] {
 
 /** Returns why a move cannot be made, with the way out; undefined if it can. */
 export function moveProblem(move: Move, copies: readonly VolumeCopy[]): string | undefined {
-  return containerProblem(move, copies) ??
+  return containerProblem(move, copies) ?? proxiedPortProblem(move) ??
     copies.map((copy) => copyProblem(copy, { move, copies })).find(Boolean);
+}
+
+/** Docker ignores `app_protocol`, so a service that has seen its visitors there would get them all from a private address here. */
+function proxiedPortProblem({ application }: Move): string | undefined {
+  for (const { name, template, isDisabled } of application.services) {
+    const [port] = isDisabled ? [] : template!.ownPorts;
+    if (port === undefined) continue;
+    return `app_protocol would send port ${port} through the HTTP proxy, so that ${name} sees every visitor with a private address; ` +
+      "remove app_protocol from that port";
+  }
 }
 
 function containerProblem(

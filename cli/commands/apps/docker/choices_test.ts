@@ -44,6 +44,12 @@ Deno.test("named volumes are found by their names, and others by their paths", a
   ]);
 });
 
+Deno.test("a port that would hide its visitors behind the HTTP proxy is refused", async () => {
+  const move = await moveOf("ports: [{ published: 8080, target: 80, app_protocol: http }]", {});
+  assert.match(problemOf(move), /port 8080 .* db sees every visitor .*; remove app_protocol/);
+  assert.equal(problemOf(await moveOf("ports: [{ published: 8080, target: 80 }]", {})), "");
+});
+
 Deno.test("a volume that the file has named since gets the data at its path", async () => {
   const containers = [dockerContainer("shop-db-1", { "/data": ONE })];
   assert.deepEqual(pairsOf(await moveOf('volumes: ["data:/data"]', { containers, volumes: [ONE] })), [

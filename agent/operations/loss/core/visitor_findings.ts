@@ -1,0 +1,116 @@
+import { isLoopback } from "../../../../runtime/lib/hosts.ts";
+import { isPrivateAddress, STAND_IN_ADDRESS } from "../../../../runtime/network/private_address.ts";
+import { isRoutable } from "../../../cluster/state/core/instances.ts";
+import { holderAmong } from "../../../network/entry/core/election.ts";
+import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/published.ts";
+import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
+import { entryNodes } from "./entry_findings.ts";
+import type { Finding } from "./finding.ts";
+import { ownerOf } from "./findings.ts";
+import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
+
+const EFFECT = `public ones all appear as ${STAND_IN_ADDRESS}`;
+
+/** A floating address, or {@linkcode COMMAND}, and its holder. */
+interface WayIn {
+  address: string;
+  node: NodeInfo;
+}
+
+/** A service, or a workload of `spawn`, and the cluster around it. */
+interface Scene {
+  name: string;
+  /** The nodes on which it runs. */
+  hosts: readonly NodeInfo[];
+  live: readonly NodeInfo[];
+  ways: readonly WayIn[];
+}
+
+/** The text continues "at port 80, ". */
+type Loss = Pick<Finding, "status" | "text" | "remedy">;
+
+/**
+ * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
+ * remark, because nothing tells which nodes they use.
+ */
+export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
+  const live = [...nodes.values()].filter(({ life }) => life === "live");
+  const entries = entryNodes(live);
+  const ways = subjectsOf(entries).flatMap((address) => {
+    const holder = holderAmong(candidatesFor(address, entries));
+    return holder === undefined ? [] : { address, node: nodes.get(holder.id)! };
+  });
+  const running = workloads.filter(({ nodeId = "", state }) =>
+    nodes.get(nodeId)?.life === "live" && isRoutable(state)
+  );
+  return [...Map.groupBy(running, serviceName)].flatMap(([name, replicas]) => {
+    const hosts = [...new Set(replicas.map(({ nodeId }) => nodes.get(nodeId!)!))];
+    const { publish, ownPorts } = replicas[0].request;
+    const losses = [
+      ...publish.filter(({ proxyProtocol, hostAddress }) => !proxyProtocol && !isLoopback(hostAddress))
+        .map(hostPortsOf).flatMap((port) =>
+          lossesAt(port, { name, hosts, live, ways }).map((loss) => ({ ...loss, port: hostPortsText(port) }))
+        ),
+      ...ownPorts.map((port) => ({
+        ...remark(`${name} sees the HTTP proxy's private address, and the visitor's in X-Forwarded-For`),
+        port: `${port}`,
+      })),
+    ];
+    return Array.from(Map.groupBy(losses, ({ text }) => text), ([text, group]): Finding => ({
+      status: group[0].status,
+      topic: "visitors",
+      subject: ownerOf(replicas[0]).subject,
+      text: `at port ${someOf(group.map(({ port }) => port))}, ${text}`,
+      remedy: group[0].remedy,
+    }));
+  });
+}
+
+function lossesAt(port: HostPorts, scene: Scene): Loss[] {
+  const { name, hosts, live } = scene;
+  const ways = waysTo(port, scene);
+  const hostNames = someOf(hosts.map((node) => node.name));
+  const losses = ways.filter(({ node }) => !hosts.includes(node)).map(({ address, node }): Loss => ({
+    status: "warning",
+    text: `visitors lose their address, because ${node.name} ${
+      address === COMMAND ? "runs the entry command" : `has ${address}`
+    } and ${name} runs on ${hostNames}: ${EFFECT}`,
+    remedy:
+      `if that lasts, run "hypercore move ${name} --to ${node.name}", or publish the port on 127.0.0.1 if only the nodes need it`,
+  }));
+  const mayUseAnyNode = port.hostAddress === undefined && ways.every(({ address }) => address === COMMAND);
+  if (losses.length === 0 && mayUseAnyNode && hosts.length < live.length) {
+    losses.push(remark(`visitors keep their address only on ${hostNames}; on other nodes, ${EFFECT}`));
+  }
+  return [...losses, ...ipv6Losses(port, { ...scene, ways })];
+}
+
+/** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */
+function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
+  const numbers = hostPortsText({ ...port, hostAddress: undefined });
+  const relaying = hosts.filter(({ probe }) => probe?.ipv4OnlyPorts.includes(numbers));
+  const text = `IPv6 visitors lose their address, because ${name} is reached by IPv4: ${EFFECT}`;
+  if (ways.some(({ address, node }) => address.includes(":") && relaying.includes(node))) {
+    return [{ status: "warning", text, remedy: "let its server listen on [::] too" }];
+  }
+  const addresses = relaying.flatMap(({ probe }) => probe!.addresses);
+  return addresses.some((address) => address.includes(":") && !isPrivateAddress(address))
+    ? [remark(text)]
+    : [];
+}
+
+/** Returns where the visitors of a port are known to arrive. */
+function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly WayIn[] {
+  if (hostAddress === undefined) return ways;
+  const node = ways.find(({ address }) => address === hostAddress)?.node ??
+    live.find(({ probe }) => probe?.addresses.includes(hostAddress));
+  return node === undefined ? [] : [{ address: hostAddress, node }];
+}
+
+function remark(text: string): Loss {
+  return { status: "ok", text, remedy: "" };
+}
+
+function serviceName({ name, request: { replica } }: WorkloadInfo): string {
+  return replica ? `${replica.application}/${replica.service}` : name;
+}

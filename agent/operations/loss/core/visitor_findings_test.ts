@@ -1,0 +1,66 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type PublishedPortSchema,
+  VmSpawnRequestSchema,
+  WorkloadStateSchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import type { NodeInfo, WorkloadInfo } from "./snapshot.ts";
+import { visitorFindings } from "./visitor_findings.ts";
+
+interface Setup {
+  /** What n1 holds. */
+  way?: string;
+  publish?: MessageInitShape<typeof PublishedPortSchema>[];
+  ownPorts?: number[];
+  ipv4OnlyPorts?: string[];
+}
+
+/** Returns the findings for the nodes n1 and n2, if the service runs on `hosts`. */
+function lines(hosts: string[], setup: Setup = {}): string {
+  const { way, publish = [{ hostPort: 80 }, { hostPort: 443 }], ownPorts, ipv4OnlyPorts = [] } = setup;
+  const nodes = [1, 2].map((n) => {
+    const standings = way === undefined ? {} : { [way]: { fitness: 2, term: n === 1 ? 1 : undefined } };
+    return fake<NodeInfo>({
+      id: `n${n}`,
+      name: `n${n}`,
+      life: "live",
+      tags: { "hc.entry": JSON.stringify({ standings, addresses: [] }) },
+      probe: { addresses: [`10.0.0.${n}`, `2001:db8::${n}`], ipv4OnlyPorts },
+    });
+  });
+  const replica = { application: "shop", service: "web" };
+  const request = create(VmSpawnRequestSchema, { replica, publish, ownPorts });
+  const state = create(WorkloadStateSchema, { status: "running", sourceRequest: request });
+  const workloads = hosts.map((nodeId) => fake<WorkloadInfo>({ name: "web", nodeId, request, state }));
+  return visitorFindings({ nodes: new Map(nodes.map((each) => [each.id, each])), workloads })
+    .map(({ status, subject, text, remedy }) => `${status} ${subject}: ${text}. ${remedy}`).join("\n");
+}
+
+Deno.test("check warns of ports whose service is not where its visitors arrive", () => {
+  const way = "10.0.0.100";
+  assert.match(
+    lines(["n2"], { way }),
+    /^warning shop: at port 80, 443, .* n1 has 10.0.0.100 and shop\/web runs on n2: .*move shop\/web --to n1.*$/,
+  );
+  assert.match(lines(["n2"], { way: "command" }), /^warning .* n1 runs the entry command/);
+  assert.match(lines(["n2"], { publish: [{ hostPort: 25, hostAddress: "10.0.0.1" }] }), /^warning .*:25, /);
+  assert.equal(lines(["n1"], { way }), "");
+  assert.equal(lines(["n1", "n2"], { way }), "");
+  for (const port of [{ hostAddress: "127.0.0.1" }, { hostAddress: "10.0.0.2" }, { proxyProtocol: true }]) {
+    assert.equal(lines(["n2"], { way, publish: [{ hostPort: 25, ...port }] }), "");
+  }
+});
+
+Deno.test("without a floating address, check names the nodes that keep visitors' addresses", () => {
+  assert.match(lines(["n2"]), /^ok shop: at port 80, 443, visitors keep their address only on n2;/);
+  assert.equal(lines(["n1", "n2"]), "");
+});
+
+Deno.test("check names the ports that are relayed or proxied on the service's own node", () => {
+  const ipv4OnlyPorts = ["443"];
+  assert.match(lines(["n1"], { way: "2001:db8::9", ipv4OnlyPorts }), /^warning shop: at port 443, IPv6 /);
+  assert.match(lines(["n1"], { way: "10.0.0.100", ipv4OnlyPorts }), /^ok shop: at port 443, IPv6 /);
+  assert.match(lines(["n1"], { publish: [], ownPorts: [8080] }), /^ok shop: at port 8080, .*X-Forwarded-For/);
+});
