@@ -174,6 +174,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     })],
     peerApis: [peerApi(LossPeerService, {
       methods: lossPeerService({
+        ports: options.ports,
         config,
         dataDir,
         diskReserve,

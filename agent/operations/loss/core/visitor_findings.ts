@@ -60,7 +60,7 @@ export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "
       status: group[0].status,
       topic: "visitors",
       subject: ownerOf(replicas[0]).subject,
-      text: `at port ${someOf(group.map(({ port }) => port))}, ${text}`,
+      text: `at port ${group.map(({ port }) => port).join(", ")}, ${text}`,
       remedy: group[0].remedy,
     }));
   });
