@@ -5,6 +5,7 @@ import { affinityOf, awaitsService } from "../../agent/network/entry/core/affini
 import { CommandCore } from "../../agent/network/entry/core/command_core.ts";
 import {
   type Ballot,
+  type Candidate,
   FITNESS,
   holderAmong,
   isHandingOver,
@@ -179,7 +180,13 @@ export class EntryWorld {
   #tick(machine: Machine, agent: Agent): void {
     agent.tickMs = this.nowMs + TICK_MS;
     if (this.nowMs - (agent.view?.atMs ?? -Infinity) >= AFFINITY_MS) this.#lookAtServices(machine, agent);
-    const ballots = { address: this.#ballot(machine, "address"), command: this.#ballot(machine, "command") };
+    const address = this.#ballot(machine);
+    const known = [...agent.known.values()];
+    const candidates = address.others.map((each, at) => candidateOf(each, known[at].command));
+    const ballots = {
+      address,
+      command: { ...address, affinity: agent.view!.affinities.command, others: candidates },
+    };
     this.#probePaths(machine, ballots.address);
     const link = machine.noticesCable && !machine.isPlugged ? { problem: "no link" } : { mac: machine.id };
     const lan = { link, answers: agent.answers.splice(0) };
@@ -188,8 +195,9 @@ export class EntryWorld {
       agent.address.assignFailed(this.nowMs, "refused");
     } else for (const effect of effects) this.#perform(machine, effect);
     const takesClients = ballots.command.fitness === FITNESS.ready;
-    const others = ballots.command.others.filter(({ isLive }) => isLive).map(({ id }) => id)
-      .filter((id) => [...agent.known].some(([other, known]) => other.id === id && known.takesClients));
+    const others = candidates.filter(({ isLive }, at) => isLive && known[at].takesClients).map(({ id }) =>
+      id
+    );
     const call = agent.command.tick(this.nowMs, ballots.command, [
       ...takesClients ? [machine.id] : [],
       ...others.sort(),
@@ -207,14 +215,15 @@ export class EntryWorld {
       (["address", "command"] as const).every((each) => !isHandingOver(standings[each], ballots[each])));
     if (hasLeft) machine.agent = undefined;
     const heardMs = this.nowMs;
-    const sent = { takesClients, hasLeft, heardMs, ...standings };
+    const sent = { takesClients, hasLeft, heardMs, address: standings.address, command: standings.command };
     for (const other of this.machines.filter((other) => this.#reaches(machine, other))) {
       const receiver = other.agent;
       this.#later(STEP_MS + this.random.int(400), () => {
         if (other.isFrozen || heardMs < (receiver?.known.get(machine)?.heardMs ?? 0)) return;
         const isLost = Math.min(machine.smallFramesMs, other.smallFramesMs) <= heardMs;
-        const state = isLost ? receiver?.known.get(machine) : sent;
-        if (state !== undefined) receiver?.known.set(machine, { ...state, hasLeft, heardMs });
+        const earlier = receiver?.known.get(machine);
+        if (!isLost) receiver?.known.set(machine, sent);
+        else if (earlier !== undefined) receiver?.known.set(machine, { ...earlier, hasLeft, heardMs });
       });
     }
   }
@@ -244,12 +253,13 @@ export class EntryWorld {
   #probePaths(machine: Machine, { others }: Ballot): void {
     const agent = machine.agent!, isTunnelDue = this.nowMs >= agent.tunnelProbeMs;
     if (isTunnelDue) agent.tunnelProbeMs = this.nowMs + TUNNEL_PROBE_MS;
+    const holder = holderAmong(others);
     const due = agent.reach.tick(this.nowMs, {
       members: () =>
         this.machines.filter((each) => others.some(({ id, isLive }) => isLive && id === each.id)),
       isSilent: (id) => agent.silent.has(id),
       isHolder: agent.address.standing.term !== undefined,
-      holders: [holderAmong(others) ?? []].flat(),
+      holders: holder ? [holder] : [],
     });
     for (const other of this.machines.filter(({ id }) => isTunnelDue || due.includes(id))) {
       if (other.isOn && this.#reaches(machine, other) && !isCut(machine, other)) {
@@ -262,18 +272,14 @@ export class EntryWorld {
     return this.nowMs >= smallFramesMs + CONDITION_MS;
   }
 
-  #ballot(machine: Machine, subject: Subject): Ballot {
+  #ballot(machine: Machine): Ballot {
     const { known, stopsMs, isRestarting, reach, view } = machine.agent!;
     const hasSmallFrames = this.#hasSmallFrames(machine);
-    const others = [...known].map(([other, { heardMs, hasLeft, [subject]: standing }]) => {
+    const others = [...known].map(([other, { heardMs, hasLeft, address }]) => {
       const limitMs = this.#reaches(machine, other) && other.isOn ? SILENT_AGENT_MS : SILENT_MACHINE_MS;
       const isStale = !hasSmallFrames && this.#hasSmallFrames(other);
-      return {
-        id: other.id,
-        hasLeft,
-        isLive: !hasLeft && !isStale && this.nowMs - heardMs < limitMs,
-        ...standing,
-      };
+      const isLive = !hasLeft && !isStale && this.nowMs - heardMs < limitMs;
+      return candidateOf({ id: other.id, hasLeft, isLive }, address);
     });
     const alive = 1 + others.filter(({ isLive }) => isLive).length, size = this.#size(machine);
     const hasQuorum = size <= 2 || 2 * alive > size;
@@ -286,7 +292,7 @@ export class EntryWorld {
     return {
       isRestarting,
       servesEndlessly: this.machines.length === 1 && isRestarting !== false,
-      affinity: view!.affinities[subject],
+      affinity: view!.affinities.address,
       isRollingOut: () => this.isRollingOut,
       isSwitching: () => view!.ports.some((port) => awaitsService(port, isLive)),
       selfId: machine.id,
@@ -342,6 +348,28 @@ export class EntryWorld {
   #later(delayMs: number, run: () => void): void {
     this.#timers.push({ atMs: this.nowMs + delayMs, run });
   }
+}
+
+/** Names each field, because a spread is several times slower. */
+function candidateOf(
+  { id, isLive, hasLeft }: Pick<Candidate, "id" | "isLive" | "hasLeft">,
+  standing: Standing,
+): Candidate {
+  const { fitness, affinity, term, isPending, mac, keptBy, problem, router, unreached } = standing;
+  return {
+    id,
+    isLive,
+    hasLeft,
+    fitness,
+    affinity,
+    term,
+    isPending,
+    mac,
+    keptBy,
+    problem,
+    router,
+    unreached,
+  } satisfies Record<keyof Candidate, unknown>;
 }
 
 function isCut(a: Machine, b: Machine): boolean {
