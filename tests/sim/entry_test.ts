@@ -427,3 +427,15 @@ Deno.test("nodes that disagree about a service's place do not fight over the add
     assertHeld(world, { holder: rivals[0], moves: 1, what });
   }, [3]);
 });
+
+Deno.test("a holder's routine announcement does not call clients back during a hand-over", () => {
+  const world = new EntryWorld(2, seededRandom(SEED));
+  world.run(10_000);
+  world.longestGapMs = 0;
+  // The first announcement after a full interval is due 31.75 s after a node has taken over.
+  for (let heldMs = 31_000; heldMs < 33_000; heldMs += 50) {
+    for (const machine of world.machines) machine.isCordoned = machine === world.target;
+    world.run(heldMs);
+  }
+  assert.equal(world.longestGapMs, 0);
+});

@@ -134,6 +134,7 @@ export class AddressCore {
     }
     this.#isLeftOver = false;
     this.#noteStranger(nowMs, ballot, answers);
+    this.#deferAnnouncement(nowMs, ballot, answers);
     const effects: AddressEffect[] = this.#probeRouter(nowMs);
     const { affinity } = ballot;
     const { router, unreached } = reach;
@@ -189,6 +190,12 @@ export class AddressCore {
     if (isRestarting && this.#term !== undefined) return this.#standing.fitness;
     const yields = nowMs < this.#steadyMs && this.#term === undefined;
     return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
+  }
+
+  /** The LAN tells of a new holder sooner than gossip. A routine announcement would call clients back just before the address goes. */
+  #deferAnnouncement(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
+    if (this.#announcement.intervalMs < ANNOUNCE_MS || !hasMemberAnswered(others, answers)) return;
+    this.#announcement.dueMs = Math.max(this.#announcement.dueMs, nowMs + RENEW_MS);
   }
 
   #noteStranger(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
@@ -281,7 +288,11 @@ function roleOf(own: Standing, ballot: Ballot): Role {
 
 /** Reports whether a node with small frames sees on the LAN that another member has the address. */
 function isDisplaced({ hasSmallFrames = false, others }: Ballot, answers: readonly string[]): boolean {
-  return hasSmallFrames && answers.some((answer) => others.some(({ mac }) => mac === answer));
+  return hasSmallFrames && hasMemberAnswered(others, answers);
+}
+
+function hasMemberAnswered(others: Ballot["others"], answers: readonly string[]): boolean {
+  return answers.some((answer) => others.some(({ mac }) => mac === answer));
 }
 
 /** Reports whether a less fit node has the address because this one reaches less. */
