@@ -178,7 +178,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }),
   );
   proxy.open().catch(() => {}); // awaited after the runtime
-  const { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers } = stack.use(
+  const { engine, images, networks, check: runtimeCheck, processes, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
       virtualNetwork,
@@ -202,7 +202,6 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       config,
       {
         engine,
-        adopted,
         runtimeCheck,
         processes,
         images,

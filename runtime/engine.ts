@@ -24,6 +24,7 @@ export interface MetricsOptions {
  * stored in containerd's records and labels. All errors are `RuntimeError`s. Implemented by `container/mod.ts`.
  */
 export interface ContainerEngine extends AsyncDisposable {
+  readonly memory: MemoryGauge;
   readonly files: FileAccess;
   /**
    * Creates and starts a container: pulls the image if it is missing, then creates snapshot, network,
@@ -335,6 +336,16 @@ export type ContainerEvent =
   | { type: "exit"; id: string; pid: number; exitCode: number; atMs: number }
   /** A process was killed for lack of memory. If it is the init process, its `exit` follows. */
   | { type: "oom"; id: string; cause: OomCause };
+
+/** Measures the memory of a node, in bytes. Cached files count as free. The calls are cheap. */
+export interface MemoryGauge {
+  /** Returns the size of the node's memory. */
+  totalBytes(): number;
+  /** Returns what all containers use, and what they can take in addition, which can be negative. */
+  measure(): { usedBytes: number; freeBytes: number };
+  /** Returns what a container uses, with its virtual machine; zero if it does not run. */
+  usedBy(id: string): number;
+}
 
 /** What was used up: the container's own memory limit, or the memory of its node. */
 export type OomCause = "limit" | "node";

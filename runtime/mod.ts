@@ -14,7 +14,7 @@ import { ContainerdClient } from "./containerd/client.ts";
 import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
-import type { ContainerEngine, ContainerInfo } from "./engine.ts";
+import type { ContainerEngine } from "./engine.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { decodeRecord } from "./container/record.ts";
@@ -102,8 +102,6 @@ export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDispos
   /** Check whether containers can be started. The caller starts it. */
   readonly check: RuntimeCheck;
   readonly processes: RuntimeProcesses;
-  /** The containers that existed when the runtime was opened. */
-  readonly adopted: readonly ContainerInfo[];
   /** Keeps the resolv.conf of containers in step with the host's, until disposal. It begins by visiting each container. */
   watchResolvers(): AsyncDisposable;
 }
@@ -247,8 +245,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       observe: options.observe,
     }),
   );
-  const adopted = await engine.list();
-  await io.adopt(adopted);
+  await io.adopt(await engine.list());
   const owned = stack.move();
   return {
     engine,
@@ -258,7 +255,6 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     containerd,
     check,
     processes: runtimeProcesses(supervisor, { engine, namespace: containerdNamespace }),
-    adopted,
     watchResolvers: () => watchResolvers((host, signal) => engine.renewResolvers(host, signal), log),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };

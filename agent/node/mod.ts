@@ -7,7 +7,7 @@
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
-import type { ContainerEngine, ContainerInfo } from "../../runtime/engine.ts";
+import type { ContainerEngine } from "../../runtime/engine.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
@@ -48,8 +48,6 @@ import { NodeConditions } from "./conditions/mod.ts";
 /** What a node needs from its machine. agent.ts passes the real ones, tests pass fakes. */
 export interface NodeOptions {
   engine: ContainerEngine;
-  /** The containers that the engine had when it was opened; they are listed again if absent. */
-  adopted?: readonly ContainerInfo[];
   /** Result of the check whether the engine can start containers. */
   runtimeCheck: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
   processes: RuntimeProcesses;

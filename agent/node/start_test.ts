@@ -14,7 +14,6 @@ Deno.test("a restarted node asks nothing about single containers until it serves
     await using manager = (await startManager({ engine })).manager;
     for (let i = 0; i < WORKLOADS; i++) await manager.spawn(request({ memory: 4, milliCpus: 10, ports: {} }));
   }
-  const adopted = await engine.list();
   const calls = { list: 0, get: 0, metrics: 0, diskUsage: 0 };
   for (const name of Object.keys(calls) as (keyof typeof calls)[]) {
     const method = engine[name];
@@ -30,7 +29,7 @@ Deno.test("a restarted node asks nothing about single containers until it serves
   const config = { ...TEST_CONFIG, dataDir, stateDir: dataDir };
   const ownSubnet = await OwnSubnet.open(config, { routes: [] });
   stack.use(
-    await startNode(config, { ...fakeMachine(), engine, adopted, ownSubnet }, new AbortController().signal),
+    await startNode(config, { ...fakeMachine(), engine, ownSubnet }, new AbortController().signal),
   );
   assert.deepEqual(calls, { list: 1, get: 0, metrics: 0, diskUsage: 0 });
   await until(

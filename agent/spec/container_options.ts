@@ -22,7 +22,7 @@ import { hasHostUsers } from "./host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";
-import { reservedMemoryMib } from "./resources.ts";
+import { requestedMemoryMib } from "./resources.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
 // A request with a field beyond one of these limits gets `invalid_argument`.
@@ -112,7 +112,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     memoryReservationBytes: ifSet(request.memoryReservationBytes, {
       field: "memory_reservation_bytes",
       min: 1,
-      max: reservedMemoryMib(request) * MEBIBYTE,
+      max: requestedMemoryMib(request) * MEBIBYTE,
     }),
     shmBytes: ifSet(request.shmSizeBytes, {
       field: "shm_size_bytes",

@@ -9,8 +9,10 @@ export const DEFAULT_CORES = 1;
 export const MAX_CORES = 4_096;
 /** Default memory limit of a workload, MiB. */
 export const DEFAULT_MEMORY_MIB = 512;
-/** Memory that a node reserves for a service without a limit or reservation, MiB. Ten and their successors fit a machine with 2 GiB. */
-export const DEFAULT_RESERVATION_MIB = 64;
+/** Memory that must be free for the start of a service that states no reservation, MiB. */
+export const DEFAULT_RESERVATION_MIB = 8;
+/** Memory that a service without a limit or reservation counts for in quotas and in the ranking of nodes, MiB. */
+export const ASSUMED_MEMORY_MIB = 64;
 /** Minimum memory limit of a workload, MiB. Containers cannot start with less. */
 export const MIN_MEMORY_MIB = 4;
 /** Maximum memory limit of a workload, MiB (16 TiB). */
@@ -144,8 +146,9 @@ export function isNearlyUsedUp({ used, max }: LimitUse): boolean {
 
 /** What an operator does if a resource of a node runs out. */
 export const REMEDIES = {
-  milliCpus: "lower cpus or --cpu, or raise the agent's --vcpu-limit",
-  memoryBytes: "lower mem_reservation, mem_limit or --mem, or add memory or a node",
+  milliCpus: "lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit",
+  memoryBytes:
+    "stop something, lower mem_reservation, --mem or a microVM's mem_limit, or add memory or a node",
   workloads: "remove ended workloads, or add a node",
   hostPorts: "publish fewer ports, or reach services by domains on one port",
 } as const;

@@ -17,7 +17,7 @@ import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
-import { reservedMemoryMib, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
+import { requestedMemoryMib, reservedBytes, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";
 import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
 import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
@@ -71,9 +71,11 @@ export interface WorkloadSpec extends ContainerOptions {
   imageDigest?: string;
   /** CPU limit, thousandths of a vCPU. */
   milliCpus: number;
-  /** CPU that the node allocates: `milliCpus`, or 0 if that is only the default. */
+  /** CPU that the node allocates: `milliCpus`, or 0 if that is only the default or a ceiling. */
   reservedMilliCpus: number;
   memoryBytes: number;
+  /** Memory that the node allocates, if `memoryBytes` is only a ceiling. */
+  reservedBytes?: number;
   /** Whether the workload may use more memory than `memoryBytes`: see `memoryLimit`. */
   usesFreeMemory: boolean;
   /** Ports that are exposed through the HTTP proxy, sorted by host port. */
@@ -195,12 +197,13 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
     imageDigest: parseImageDigest(request),
     milliCpus: parseCpus(request.cores, request.milliCpus),
     reservedMilliCpus: reservedMilliCpus(request),
-    memoryBytes: MEBIBYTE * inRange(reservedMemoryMib(request), {
+    memoryBytes: MEBIBYTE * inRange(requestedMemoryMib(request), {
       field: "memory",
       min: limits.MIN_MEMORY_MIB,
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
     }),
+    reservedBytes: reservedBytes(request),
     usesFreeMemory: usesFreeMemory(request),
     ...parseContainerOptions(request),
     ports,

@@ -576,7 +576,3 @@ Deno.test("privileged in a VM applies to its guest, and asks nothing of the node
   const runtime = { name: "vm", options: { accelerator: "emulation" } };
   assert.throws(() => parse({ runtime }), /accelerator "emulation" is not kvm/);
 });
-
-Deno.test("ten services without settings and their successors fit in 1.5 GiB", () => {
-  assert(20 * parse({ exceedsDefaults: true }).memoryBytes <= 1.5 * 2 ** 30);
-});

@@ -8,7 +8,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_PIDS } from "./container_options.ts";
 import { DEFAULT_CORES } from "./limits.ts";
-import { reservedMemoryMib, usesFreeMemory } from "./resources.ts";
+import { requestedMemoryMib, usesFreeMemory } from "./resources.ts";
 
 /** Placeholder for secret values in output. */
 export const REDACTED = "***";
@@ -19,7 +19,7 @@ export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
     ...request,
     cores: request.cores || Math.ceil(request.milliCpus / 1000) ||
       (request.exceedsDefaults ? 0 : DEFAULT_CORES),
-    memory: usesFreeMemory(request) ? 0 : reservedMemoryMib(request),
+    memory: usesFreeMemory(request) ? 0 : requestedMemoryMib(request),
     pidsLimit: request.pidsLimit || (request.exceedsDefaults ? 0 : DEFAULT_PIDS),
     env: request.env.map(redactEntry),
     args: request.args.map(() => REDACTED),

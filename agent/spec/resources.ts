@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { vmMemory } from "../../runtime/vm/selection.ts";
-import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB, MIN_MEMORY_MIB } from "./limits.ts";
+import { ASSUMED_MEMORY_MIB, DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB, MIN_MEMORY_MIB } from "./limits.ts";
 import { isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
@@ -14,14 +14,14 @@ type MemoryRequest = Pick<
 >;
 
 /**
- * Returns the memory that a node reserves for a workload's processes, in MiB: its limit or, for a workload that may use free memory,
+ * Returns the memory that a workload names for its processes, in MiB: its limit or, for a workload that may use free memory,
  * its `memory_reservation_bytes`. A virtual machine cannot grow, so a reservation only raises its default limit.
  */
-export function reservedMemoryMib(request: MemoryRequest): number {
+export function requestedMemoryMib(request: MemoryRequest): number {
   const { memory, exceedsDefaults, memoryReservationBytes } = request;
   if (memory !== 0) return memory;
   if (!exceedsDefaults) return DEFAULT_MEMORY_MIB;
-  if (memoryReservationBytes === 0n && !isVm(request)) return DEFAULT_RESERVATION_MIB;
+  if (memoryReservationBytes === 0n && !isVm(request)) return ASSUMED_MEMORY_MIB;
   const leastMib = isVm(request) ? DEFAULT_MEMORY_MIB : MIN_MEMORY_MIB;
   return Math.max(leastMib, Math.ceil(Number(memoryReservationBytes) / MEBIBYTE));
 }
@@ -31,19 +31,42 @@ export function usesFreeMemory(request: MemoryRequest): boolean {
   return request.exceedsDefaults && request.memory === 0 && !isVm(request);
 }
 
+/** Reports whether a node reserves a workload's limits. Those of a Compose service are only ceilings, unless it has a virtual machine. */
+function reservesLimits(request: Pick<VmSpawnRequest, "exceedsDefaults" | "runtime">): boolean {
+  return !request.exceedsDefaults || isVm(request);
+}
+
+/** Returns the memory that a node reserves in place of a workload's limit, in bytes of whole MiB; undefined if it reserves the limit. */
+export function reservedBytes(request: MemoryRequest): number | undefined {
+  if (reservesLimits(request)) return undefined;
+  return MEBIBYTE * (Math.ceil(Number(request.memoryReservationBytes) / MEBIBYTE) || DEFAULT_RESERVATION_MIB);
+}
+
 interface MemorySpec {
   memoryBytes: number;
+  reservedBytes?: number;
   runtime?: { name: string };
 }
 
 /** Returns the memory that a node allocates to a running workload, including what its virtual machine needs, in bytes. */
 export function allocatedBytes(spec: MemorySpec): number {
+  return Math.min(claimedBytes(spec), spec.reservedBytes ?? Infinity);
+}
+
+/** Like {@linkcode allocatedBytes}, but also with a limit that is not reserved. It only ranks nodes. */
+export function claimedBytes(spec: MemorySpec): number {
   return isVm(spec) ? vmMemory(spec.memoryBytes).totalBytes : spec.memoryBytes;
+}
+
+/** Returns what {@linkcode allocatedBytes} and {@linkcode claimedBytes} need of a request. */
+export function memorySpecOf(request: MemoryRequest): MemorySpec {
+  const memoryBytes = requestedMemoryMib(request) * MEBIBYTE;
+  return { memoryBytes, reservedBytes: reservedBytes(request), runtime: request.runtime };
 }
 
 /** Like {@linkcode allocatedBytes}, for a request and in MiB. */
 export function allocatedMib(request: MemoryRequest): number {
-  return allocatedBytes({ memoryBytes: reservedMemoryMib(request) * MEBIBYTE, runtime: request.runtime }) /
+  return allocatedBytes(memorySpecOf(request)) /
     MEBIBYTE;
 }
 
@@ -67,8 +90,11 @@ export function memoryLimit(
 
 /**
  * Returns the CPU that a node reserves for a workload, in thousandths of a vCPU: the limit that its request names. A workload that
- * names none counts for none, also if it gets a default limit, so that only memory bounds the number of such workloads.
+ * names none counts for none, also if it gets a default limit, so that only memory bounds the number of such workloads. Nor does
+ * the container of a Compose service.
  */
-export function reservedMilliCpus({ cores, milliCpus }: Pick<VmSpawnRequest, "cores" | "milliCpus">): number {
-  return milliCpus || cores * 1000;
+export function reservedMilliCpus(
+  request: Pick<VmSpawnRequest, "cores" | "milliCpus" | "exceedsDefaults" | "runtime">,
+): number {
+  return reservesLimits(request) ? request.milliCpus || request.cores * 1000 : 0;
 }

@@ -8,11 +8,12 @@ import { deviceMounts } from "../../runtime/oci/devices.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import { commonFolder } from "../spec/folders.ts";
 import { type LimitUse, MAX_HOST_PORTS, MAX_WORKLOADS, REMEDIES } from "../spec/limits.ts";
-import { allocatedBytes, askedMemoryText } from "../spec/resources.ts";
+import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
 import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
+import type { MemoryRoom } from "./memory_room.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -35,6 +36,7 @@ export type Allocation =
     WorkloadSpec,
     | "reservedMilliCpus"
     | "memoryBytes"
+    | "reservedBytes"
     | "name"
     | "domains"
     | "ports"
@@ -47,6 +49,13 @@ export type Allocation =
   >
   & Partial<Pick<WorkloadSpec, "runtime" | "networkMode">>;
 
+interface LedgerSources {
+  /** Returns how many addresses the node can have. They are not counted while it returns undefined. */
+  addressSupply?: () => AddressSupply | undefined;
+  /** Without it, only reservations count. */
+  memory?: MemoryRoom;
+}
+
 /**
  * Allocates this node's resources to workloads. Each method is synchronous, so that concurrent spawns cannot both allocate the last
  * resources.
@@ -54,20 +63,22 @@ export type Allocation =
 export class AdmissionLedger {
   readonly #allocations = new Map<string, Allocation>();
 
-  /** `addressSupply` returns how many addresses the node can have. They are not counted while it returns undefined. */
-  constructor(
-    readonly capacity: Capacity,
-    private readonly addressSupply?: () => AddressSupply | undefined,
-  ) {}
+  constructor(readonly capacity: Capacity, private readonly node: LedgerSources = {}) {}
 
   /** The addresses that the node can have. */
   get addresses(): AddressSupply {
-    return this.addressSupply?.() ?? { max: MAX_WORKLOADS, remedy: REMEDIES.workloads };
+    return this.node.addressSupply?.() ?? { max: MAX_WORKLOADS, remedy: REMEDIES.workloads };
   }
 
   /** Sum of all allocations. */
   get usage(): Usage {
     return usageOf(this.#allocations.values());
+  }
+
+  /** Memory that would be left if each workload used its limit, bytes. */
+  get unclaimedBytes(): number {
+    const claimed = this.#allocations.values().reduce((sum, each) => sum + claimedBytes(each), 0);
+    return Math.max(0, this.capacity.memoryBytes - claimed);
   }
 
   /** Use of each resource. */
@@ -82,8 +93,8 @@ export class AdmissionLedger {
         remedy: REMEDIES.milliCpus,
       },
       {
-        name: "MiB of memory for reservations",
-        used: mebibytes(usage.memoryBytes),
+        name: "MiB of memory",
+        used: mebibytes(capacity.memoryBytes - this.room().memoryBytes),
         max: mebibytes(capacity.memoryBytes),
         remedy: REMEDIES.memoryBytes,
       },
@@ -93,12 +104,14 @@ export class AdmissionLedger {
     ];
   }
 
-  /** Returns what is left once the workloads with these ids have ended. */
-  room(without: ReadonlySet<string>): Usage {
+  /** Returns what is left once the workloads with these ids have ended. Memory must be both unreserved and free. */
+  room(without = NONE): Usage {
     const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
+    const reservations = this.#allocations.entries().map(([id, each]) => [id, allocatedBytes(each)] as const);
+    const freeBytes = this.node.memory?.leftBytes(reservations, without) ?? Infinity;
     return {
       milliCpus: Math.max(0, this.capacity.milliCpus - used.milliCpus),
-      memoryBytes: Math.max(0, this.capacity.memoryBytes - used.memoryBytes),
+      memoryBytes: Math.max(0, Math.min(freeBytes, this.capacity.memoryBytes - used.memoryBytes)),
       workloads: Math.max(0, MAX_WORKLOADS - used.workloads),
       addresses: Math.max(0, this.addresses.max - used.addresses),
     };
@@ -109,21 +122,30 @@ export class AdmissionLedger {
    * before the new one starts; their allocations are ignored.
    */
   refusal(allocation: Allocation, without: ReadonlySet<string> = NONE): RuntimeError | undefined {
+    return this.#refusal(allocation, { without, left: this.room(without) });
+  }
+
+  /** Like {@linkcode refusal}, for a new allocation of an admitted workload. It may keep the memory that it has, even on a full node. */
+  changeRefusal(id: string, allocation: Allocation): RuntimeError | undefined {
+    const without = new Set([id]);
+    const left = this.room(without);
+    const present = this.#allocations.get(id);
+    if (present !== undefined) left.memoryBytes = Math.max(left.memoryBytes, allocatedBytes(present));
+    return this.#refusal(allocation, { without, left });
+  }
+
+  #refusal(
+    allocation: Allocation,
+    { without, left }: { without: ReadonlySet<string>; left: Usage },
+  ): RuntimeError | undefined {
     const others = [...this.#allocations].filter(([id]) => !without.has(id));
-    const used = usageOf(others.map(([, other]) => other));
-    const left = {
-      milliCpus: this.capacity.milliCpus - used.milliCpus,
-      memoryBytes: this.capacity.memoryBytes - used.memoryBytes,
-    };
-    if (used.workloads >= MAX_WORKLOADS) {
+    if (left.workloads === 0) {
       return refuse("exhausted", `the node has ${MAX_WORKLOADS} workloads, its limit; ${REMEDIES.workloads}`);
     }
-    if (allocation.reservedMilliCpus > Math.max(0, left.milliCpus)) {
+    if (allocation.reservedMilliCpus > left.milliCpus) {
       return refuse(
         "exhausted",
-        `${allocation.reservedMilliCpus / 1000} vCPUs are asked for, ${
-          Math.max(0, left.milliCpus) / 1000
-        } of ` +
+        `${allocation.reservedMilliCpus / 1000} vCPUs are asked for, ${left.milliCpus / 1000} of ` +
           `${this.capacity.milliCpus / 1000} are left; ${REMEDIES.milliCpus}`,
       );
     }
@@ -135,7 +157,7 @@ export class AdmissionLedger {
       );
     }
     const { max, remedy } = this.addresses;
-    if (usageOf([allocation]).addresses > Math.max(0, max - used.addresses)) {
+    if (usageOf([allocation]).addresses > left.addresses) {
       return refuse("exhausted", `all ${max} addresses of the node are in use; ${remedy}`);
     }
     const tooManyPorts = this.portRefusal([allocation], without);
@@ -206,7 +228,7 @@ export class AdmissionLedger {
 
   /** Replaces the allocation of a workload. Throws the error that {@linkcode refusal} returns. */
   change(id: string, allocation: Allocation): void {
-    const refusal = this.refusal(allocation, new Set([id]));
+    const refusal = this.changeRefusal(id, allocation);
     if (refusal !== undefined) throw refusal;
     this.#allocations.set(id, allocation);
   }

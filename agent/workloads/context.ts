@@ -19,6 +19,7 @@ import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
+import { MemoryRoom } from "./memory_room.ts";
 import { encodeLabels, encodeState } from "./labels.ts";
 import {
   isForwarded,
@@ -147,6 +148,7 @@ export class WorkloadContext {
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
   readonly startFailures = new StartFailures();
+  readonly memory: MemoryRoom;
   readonly ledger: AdmissionLedger;
   readonly routes: RouteSync;
   readonly health: HealthChecks;
@@ -160,7 +162,11 @@ export class WorkloadContext {
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
   constructor(readonly options: WorkloadManagerOptions) {
-    this.ledger = new AdmissionLedger(options.capacity, options.addressSupply);
+    this.memory = new MemoryRoom(options.engine.memory, options.steadyMs);
+    this.ledger = new AdmissionLedger(options.capacity, {
+      addressSupply: options.addressSupply,
+      memory: this.memory,
+    });
     this.routes = new RouteSync({
       proxy: options.proxy,
       ports: options.ports,

@@ -33,7 +33,7 @@ Deno.test("a workload that names no CPU fits on a node whose vCPUs are all alloc
 
 Deno.test("only workloads with a network of their own need one of the node's addresses", () => {
   const supply = { max: 2, remedy: "enlarge the pool" };
-  const ledger = new AdmissionLedger({ milliCpus: 9000, memoryBytes: 1000 }, () => supply);
+  const ledger = new AdmissionLedger({ milliCpus: 9000, memoryBytes: 1000 }, { addressSupply: () => supply });
   for (const id of ["a", "b"]) ledger.reserve(id, claim);
   assert.throws(() => ledger.reserve("c", claim), /all 2 addresses of the node are in use; enlarge the pool/);
   ledger.reserve("c", { ...claim, networkMode: { type: "host" } });
@@ -57,6 +57,13 @@ Deno.test("rule 6b: admission never allocates more than the capacity", () => {
   ledger.reserve("b", { ...claim, memoryBytes: 900 });
   ledger.release("b");
   assert.deepEqual(ledger.usage, { milliCpus: 1000, memoryBytes: 100, workloads: 1, addresses: 1 });
+});
+
+Deno.test("on a full node, a workload may keep its memory but get no more", () => {
+  const ledger = new AdmissionLedger({ milliCpus: 9000, memoryBytes: 100 });
+  for (const id of ["a", "b"]) ledger.adopt(id, claim);
+  ledger.change("a", { ...claim, memoryBytes: 500, reservedBytes: 100 });
+  assert.throws(() => ledger.change("a", { ...claim, memoryBytes: 101 }), { code: "exhausted" });
 });
 
 Deno.test("admission rejects a name in use", () => {

@@ -46,7 +46,7 @@ export async function restartWorkload(
     if (isMoving !== undefined) throw refusal(id, "it is being moved");
     if (!isServing) throw refusal(id, `it is ${workload.phase}`);
     if (workload.phase === "sleeping") {
-      const full = context.ledger.refusal(spec, new Set([id]));
+      const full = context.ledger.changeRefusal(id, spec);
       if (full !== undefined) throw full;
     }
     try {

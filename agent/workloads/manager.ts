@@ -453,6 +453,17 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.ledger.usage;
   }
 
+  /** Measures what is left for further workloads. */
+  room(): Usage & { unclaimedBytes: number } {
+    const { ledger } = this.#context;
+    return { ...ledger.room(), unclaimedBytes: ledger.unclaimedBytes };
+  }
+
+  /** Measures the memory that each workload uses, in MiB by its id. */
+  usedMemoryMib(): Record<string, number> {
+    return this.#context.memory.usedMib(this.#context.workloads.keys());
+  }
+
   /** Use of everything that admission counts. */
   get limits(): LimitUse[] {
     return this.#context.ledger.limits;

@@ -470,3 +470,25 @@ function bare(id: string) {
     runtime: { name: "runc", options: {} },
   };
 }
+
+Deno.test("a service needs its reservation and free memory, and a spawn its limit", async () => {
+  const { manager, engine, clock } = await startManager();
+  await using _manager = manager;
+  engine.memory.sizeBytes = 600 << 20;
+  const service = (reservedMib: bigint) =>
+    manager.spawn(
+      request({ exceedsDefaults: true, memory: 512, cores: 8, memoryReservationBytes: reservedMib << 20n }),
+    );
+  const use = ({ id }: { id: string }, mib: number) => {
+    engine.memory.used.set(id, mib << 20);
+    clock.advance(1_000);
+  };
+  const [first] = await Promise.all(Array.from({ length: 12 }, () => service(0n)));
+  const reserved = await service(200n);
+  await manager.spawn(request({ memory: 300 }));
+  await assert.rejects(service(101n), /101 MiB of memory are asked for, 100 of/);
+  use(reserved, 150);
+  assert.equal(manager.room().memoryBytes, 100 << 20, "use within a reservation counts once");
+  use(first, 95);
+  await assert.rejects(service(0n), /8 MiB of memory are asked for, 5 of/);
+});

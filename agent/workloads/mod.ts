@@ -5,7 +5,6 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
-import type { ContainerInfo } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
@@ -13,14 +12,11 @@ import { impairmentOf } from "../cluster/state/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
-import { allocatedMib } from "../spec/resources.ts";
 import type { NodeContext } from "../wing.ts";
-import { type AdmissionPolicies, type Capacity, NodeDevices } from "./admission.ts";
+import { type AdmissionPolicies, NodeDevices } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { workloadState } from "./convert.ts";
-import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
-import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import type { VolumeProvider } from "./volume_provider.ts";
 
@@ -29,7 +25,6 @@ import type { VolumeProvider } from "./volume_provider.ts";
  * updated, other workloads may still connect to the container directly.
  */
 const DRAIN_MS = 200;
-const MEBIBYTE = 1_048_576;
 /** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
 const DEFAULT_VCPU_LIMIT = 225;
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
@@ -48,8 +43,6 @@ export interface WorkloadsOptions extends
   Required<
     Pick<WorkloadManagerOptions, "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast">
   > {
-  /** The containers of an earlier agent, if the caller has listed them. */
-  adopted?: readonly ContainerInfo[];
   localTrust: { policies: { gate: AdmissionPolicies } };
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
   later: Pick<
@@ -119,12 +112,10 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
         return acme && (acme.wildcard === undefined ? "domains" as const : "all" as const);
       },
     },
-    capacity: nodeCapacity({
-      cpus: navigator.hardwareConcurrency,
-      memory: parseMeminfo(await Deno.readTextFile("/proc/meminfo")),
-      grantedBytes: grantedBytes(options.adopted ?? await engine.list()),
-      vcpuLimit: config.vcpuLimit,
-    }),
+    capacity: {
+      milliCpus: 1000 * (config.vcpuLimit ?? Math.max(navigator.hardwareConcurrency, DEFAULT_VCPU_LIMIT)),
+      memoryBytes: engine.memory.totalBytes(),
+    },
     nowMs: Date.now,
     steadyMs: () => performance.now(),
     random: Math.random,
@@ -166,50 +157,6 @@ export function newId(): string {
 /** Returns the properties of this node against which spawn requests are validated. */
 export function parseContext(config: AgentConfig) {
   return { nodeName: config.nodeName, reservedPorts: new Set(tcpPortNumbers(agentPorts(config))) };
-}
-
-/**
- * Returns the capacity of this node. The vCPU limit is `vcpuLimit`; by default, it is the number of CPUs, but at least 225. The
- * memory limit is the available memory plus the memory that is allocated to adopted workloads, but at most the total memory.
- */
-function nodeCapacity(node: {
-  cpus: number;
-  memory: MemoryInfo;
-  grantedBytes: number;
-  vcpuLimit?: number;
-}): Capacity {
-  const { cpus, memory, grantedBytes, vcpuLimit } = node;
-  return {
-    milliCpus: (vcpuLimit ?? Math.max(cpus, DEFAULT_VCPU_LIMIT)) * 1000,
-    memoryBytes: Math.min(memory.totalBytes, memory.availableBytes + grantedBytes),
-  };
-}
-
-/** Values of /proc/meminfo, bytes. */
-interface MemoryInfo {
-  totalBytes: number;
-  availableBytes: number;
-}
-
-/** Parses /proc/meminfo. Throws an Error if it is invalid. */
-function parseMeminfo(text: string): MemoryInfo {
-  const field = (name: string) => {
-    const kibibytes = new RegExp(`^${name}:\\s+(\\d+) kB$`, "m").exec(text)?.[1];
-    if (kibibytes === undefined) throw new Error(`Cannot read "/proc/meminfo": it has no ${name}`);
-    return Number(kibibytes) * 1024;
-  };
-  return { totalBytes: field("MemTotal"), availableBytes: field("MemAvailable") };
-}
-
-/** Returns the memory allocated to workloads that a previous agent process started, bytes. */
-function grantedBytes(containers: readonly ContainerInfo[]): number {
-  let sum = 0;
-  for (const { labels } of containers) {
-    const record = decodeLabels(labels);
-    if (record === undefined || record instanceof Error) continue;
-    sum += record.isAsleep ? SLEEPING_BYTES : allocatedMib(record.request) * MEBIBYTE;
-  }
-  return sum;
 }
 
 /** Returns the function that counts the manager's events. */
@@ -274,8 +221,12 @@ function addMetrics(
   );
   gauge("hypercore_vcpus_total", "vCPUs available to workloads", () => manager.capacity.milliCpus / 1000);
   gauge("hypercore_vcpus_used", "vCPUs allocated to workloads", () => manager.usage.milliCpus / 1000);
-  gauge("hypercore_memory_total_bytes", "Memory available to workloads", () => manager.capacity.memoryBytes);
-  gauge("hypercore_memory_used_bytes", "Memory allocated to workloads", () => manager.usage.memoryBytes);
+  gauge("hypercore_memory_total_bytes", "Memory of the node", () => manager.capacity.memoryBytes);
+  gauge(
+    "hypercore_memory_used_bytes",
+    "Memory that is in use or reserved",
+    () => manager.capacity.memoryBytes - manager.room().memoryBytes,
+  );
   counter(
     "hypercore_workload_event_readers_cut_off_total",
     "Readers of workload events disconnected for being slow",

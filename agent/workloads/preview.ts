@@ -46,6 +46,7 @@ export async function preview(
     verdicts,
     freeMilliCpus: milliCpus,
     freeMemoryBytes: BigInt(memoryBytes),
+    usedMemoryMib: context.memory.usedMib(replacedIds.filter((id) => context.workloads.has(id))),
     freeWorkloads: workloads,
     freeAddresses: addresses,
     addressRemedy: context.ledger.addresses.remedy,

@@ -12,7 +12,7 @@ import {
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OpenedSecrets } from "../cluster/secrets/workload_secrets.ts";
-import { memoryLimit } from "../spec/resources.ts";
+import { allocatedBytes, memoryLimit } from "../spec/resources.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
@@ -255,7 +255,13 @@ async function createContainer(
   });
   const slot = spec.replica && new SlotVolumes(context, workload);
   const { mounts } = acquired;
-  const given = containerSpec(workload, { admission, secrets, mounts, capacity: ledger.capacity });
+  const given = containerSpec(workload, {
+    admission,
+    secrets,
+    mounts,
+    capacity: ledger.capacity,
+    memory: context.memory,
+  });
   const labels = { ...given.labels, ...filterLabels(context, workload) };
   const start = () =>
     engine.create({ ...given, labels }, {
@@ -338,9 +344,10 @@ export function networkRulesFor(
 /** Returns the spec of a workload's container: the options of its request, and what this node adds to them. */
 function containerSpec(
   { id, spec, record }: Workload,
-  { admission, capacity, secrets, mounts }: {
+  { admission, capacity, memory, secrets, mounts }: {
     admission: Admission;
     capacity: Capacity;
+    memory: WorkloadContext["memory"];
     secrets: OpenedSecrets;
     mounts: ContainerSpec["mounts"];
   },
@@ -359,6 +366,7 @@ function containerSpec(
     ...(admission.deniesRawSockets && { security: { ...spec.security, hasRawSockets: false } }),
     milliCpus: spec.milliCpus,
     memoryBytes: memoryLimit(spec, capacity),
+    reservedMemoryShare: allocatedBytes(spec) / memory.totalBytes(),
     env: [...spec.env, ...secrets.env],
     files: secrets.files,
     ...spec.replica && !isVm(spec) && canShareSockets(spec.mounts) && { idGroup: spec.replica.application },

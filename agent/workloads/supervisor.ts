@@ -226,7 +226,7 @@ export class Supervisor {
     if (workload.phase !== "backing-off" || workload.hold !== undefined || record.isStopping) return;
     const container = await engine.get(id).catch(() => undefined); // unreachable
     const isRunning = container?.status === "running";
-    if (record.isAsleep && !isRunning && ledger.refusal(spec, new Set([id])) !== undefined) {
+    if (record.isAsleep && !isRunning && ledger.changeRefusal(id, spec) !== undefined) {
       workload.container = container;
       workload.record = { ...record, isHeld: false };
       await sleeper.adopt(workload);

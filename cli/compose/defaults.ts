@@ -1,4 +1,4 @@
-import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/limits.ts";
+import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
@@ -22,8 +22,7 @@ export function noteDefaults(
     ({ restart }) => restart === "",
   );
   add(
-    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_RESERVATION_MIB} MiB for a service, which may use up to half ` +
-      "of the node's memory",
+    "without mem_limit or mem_reservation, a service may use up to half of the node's memory",
     (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
   );
   add(

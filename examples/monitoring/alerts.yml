@@ -39,11 +39,11 @@ groups:
         expr: increase(hypercore_spawn_duration_seconds_count{outcome!="ok"}[10m]) > 3
         annotations:
           summary: "Spawns on {{ $labels.instance }} fail: {{ $labels.outcome }}"
-      - alert: HypercoreMemoryPromised
+      - alert: HypercoreMemoryNearlyFull
         expr: hypercore_memory_used_bytes / hypercore_memory_total_bytes > 0.9
         for: 10m
         annotations:
-          summary: "{{ $labels.instance }} has promised 90 % of its memory"
+          summary: "{{ $labels.instance }} uses or has reserved 90 % of its memory"
       - alert: HypercoreProxyErrors
         expr: sum by (instance) (rate(hypercore_proxy_requests_total{code="5xx"}[5m])) > 1
         for: 5m

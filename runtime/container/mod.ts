@@ -37,6 +37,7 @@ import { TRIAL_ID } from "../network/contract.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
 import { MemoryCgroup } from "../memory/cgroup.ts";
+import { NodeMemory } from "../memory/mod.ts";
 import { type ReportedEvent, withOomKills } from "../memory/oom_events.ts";
 import { OomKills } from "../memory/oom_kills.ts";
 import {
@@ -87,6 +88,7 @@ export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" |
  */
 export class ContainerdEngine implements ContainerEngine {
   readonly files: ContainerFiles;
+  readonly memory: NodeMemory;
   readonly #context: ContainerdEngineOptions & EngineContext;
   readonly #metrics: TaskMetrics;
   readonly #disk: NodeDisks;
@@ -107,6 +109,7 @@ export class ContainerdEngine implements ContainerEngine {
     const onLeft = (id: string, error: unknown) => {
       if (error instanceof RuntimeError && error.code === "unavailable") this.#left.add(id);
     };
+    this.memory = new NodeMemory(client.namespace);
     this.#metrics = new TaskMetrics({ client, log });
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);

@@ -4,8 +4,10 @@
  * Before the kernel of a full machine kills a process, it evicts the code of all programs, which then hardly run. A limit on the
  * containers' parent cgroup makes it kill one of them earlier. The agent, the proxy and the storage daemons are outside of that cgroup.
  */
+
 import { existsSync } from "node:fs";
 import { sumOf } from "../container/usage.ts";
+import type { MemoryGauge } from "../engine.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
@@ -31,7 +33,7 @@ export interface ContainersMemory extends CgroupMemory {
 }
 
 /** Measures and limits the memory of the containers of a containerd namespace. Docker and other nodes count as other programs. */
-export class NodeMemory {
+export class NodeMemory implements MemoryGauge {
   readonly #top: MemoryCgroup;
   readonly #containers: MemoryCgroup;
   readonly #meminfoFile: string;
@@ -46,18 +48,24 @@ export class NodeMemory {
     this.#zfsFile = existsSync(zfsFile) ? zfsFile : undefined;
   }
 
+  totalBytes(): number {
+    return Math.min(this.#readMeminfo()("MemTotal"), this.#top.limitBytes());
+  }
+
+  usedBy(id: string): number {
+    return this.#containers.child(id).measure().usedBytes;
+  }
+
   /** Reads the kernel's counters. Throws Deno's errors. */
   measure(): ContainersMemory {
-    const meminfo = Deno.readTextFileSync(this.#meminfoFile);
-    const bytesOf = (name: string) => 1024 * sumOf(meminfo, new RegExp(`^${name}: +(\\d+)`, "gm"));
+    const bytesOf = this.#readMeminfo();
     const kernelCacheBytes = bytesOf("SReclaimable");
     const containers = this.#containers.measure(kernelCacheBytes);
     const swappableBytes = Math.max(0, bytesOf("AnonPages") - containers.anonymousBytes - RESIDENT_BYTES);
     const inMachine = bytesOf("MemAvailable") + Math.min(bytesOf("SwapFree"), swappableBytes) +
       this.#zfsCacheBytes();
     const topLimit = this.#top.limitBytes();
-    // The machine's figure says nothing about the kernel's caches in a small part of it, so none count as free there.
-    const inTop = topLimit === Infinity ? Infinity : topLimit - this.#top.measure(0).usedBytes;
+    const inTop = topLimit === Infinity ? Infinity : topLimit - this.#top.measure(kernelCacheBytes).usedBytes;
     return { ...containers, freeBytes: Math.min(inMachine, inTop) - CODE_BYTES };
   }
 
@@ -95,6 +103,12 @@ export class NodeMemory {
   async #setLimit(bytes: number): Promise<void> {
     // The first container creates the cgroup.
     await this.#containers.setLimit(bytes).catch(ignoreMissing);
+  }
+
+  /** Returns a function that looks up a field of /proc/meminfo, in bytes. */
+  #readMeminfo(): (name: string) => number {
+    const text = Deno.readTextFileSync(this.#meminfoFile);
+    return (name) => 1024 * sumOf(text, new RegExp(`^${name}: +(\\d+)`, "gm"));
   }
 
   /** Returns the cache that ZFS gives up on demand, which `MemAvailable` omits. */

@@ -18,7 +18,14 @@ import type { LayerAccess } from "./layered_fs.ts";
 import { containerResolvConf, type HostResolvers, type ResolvConfOptions } from "./resolv_conf.ts";
 import { needsUserFiles, readUserFiles, snapshotLayers, type SnapshotMount } from "./rootfs.ts";
 import type { Architecture } from "./seccomp.ts";
-import { buildSpec, openFilesLimit, renewedResources, type RuntimeSpec, type SpecMount } from "./spec.ts";
+import {
+  buildSpec,
+  OOM_SCORE_ADJ,
+  openFilesLimit,
+  renewedResources,
+  type RuntimeSpec,
+  type SpecMount,
+} from "./spec.ts";
 import { resolveUser, withGroups } from "./user.ts";
 
 /** Paths of statically linked init programs: Debian's packages catatonit and tini, Docker, Podman. */
@@ -124,6 +131,8 @@ export class HostSpecBuilder {
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
       pidsShare: pidsShare(),
+      // An agent that is protected itself shows that this machine allows it.
+      minOomScoreAdj: Math.min(0, Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ),
       disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
       kernel: Deno.osRelease(),

@@ -52,6 +52,13 @@ const CONTEXT: SpecContext = {
   hostFiles: { resolvConf: "/d/resolv.conf", hosts: "/d/hosts", hostname: "/d/hostname" },
 };
 
+Deno.test("reserved memory does not count when the kernel chooses what to kill", () => {
+  const score = (minOomScoreAdj: number) =>
+    buildSpec(IMAGE, { ...REQUEST, reservedMemoryShare: 0.6 }, { ...CONTEXT, minOomScoreAdj }).process
+      .oomScoreAdj;
+  assert.deepEqual([score(-899), score(0)], [-500, 0]);
+});
+
 Deno.test("a spec combines image, workload and machine", () => {
   const spec = buildSpec(IMAGE, REQUEST, CONTEXT);
   assert.deepEqual(spec.process.args, ["/start", "--serve"]);

@@ -16,7 +16,7 @@ export const MIN_MEMORY_BYTES = 6 << 20;
  * Adjustment of the kernel's score for out-of-memory kills. Without it, containers would inherit that of containerd's shim, which
  * protects them almost completely, so that the kernel would kill the node's own services instead.
  */
-const OOM_SCORE_ADJ = 100;
+export const OOM_SCORE_ADJ = 100;
 
 /** Maximum total size of a container's arguments and environment, in bytes. The kernel's own limit is 2 MiB. */
 export const MAX_ARGUMENT_BYTES = 1 << 20;
@@ -95,6 +95,11 @@ export interface OciOptions {
   memoryBytes: number;
   /** Size below which the kernel reclaims the container's memory only as a last resort. None by default. */
   memoryReservationBytes?: number;
+  /**
+   * Fraction of the containers' memory that is reserved for this one; none by default. The kernel kills the largest process, and
+   * subtracts this much from the size of the container's.
+   */
+  reservedMemoryShare?: number;
   /** Size of /dev/shm, bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
   shmBytes?: number;
   /** Limit of processes and threads; {@linkcode SpecContext.pidsShare} by default. */
@@ -130,6 +135,8 @@ export interface SpecContext {
   maxOpenFiles: number;
   /** Limit of processes and threads for a container that sets none. */
   pidsShare: number;
+  /** Lowest `oom_score_adj` that the runtime can set; by default 0, which needs no privilege. */
+  minOomScoreAdj?: number;
   hostFiles: HostFiles;
   /** Disks with the container's files; required for a throughput limit. */
   disks?: readonly BlockDevice[];
@@ -183,7 +190,10 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
       capabilities: capabilitySets(request.security, context.user),
       rlimits: ulimitsOf(request, context).map(rlimit),
       noNewPrivileges: !request.security?.hasNewPrivileges,
-      oomScoreAdj: OOM_SCORE_ADJ,
+      oomScoreAdj: Math.max(
+        context.minOomScoreAdj ?? 0,
+        OOM_SCORE_ADJ - Math.round(1000 * (request.reservedMemoryShare ?? 0)),
+      ),
       ...(context.appArmorProfile !== undefined && { apparmorProfile: context.appArmorProfile }),
     },
     root: { path: "rootfs", readonly: request.security?.isReadOnly ?? false },

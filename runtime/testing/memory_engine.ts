@@ -66,6 +66,17 @@ interface Entry {
  * ```
  */
 export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
+  /** A machine on which only the containers in `used` take memory, in bytes by their ids. */
+  readonly memory = {
+    sizeBytes: 24 * 2 ** 30,
+    used: new Map<string, number>(),
+    totalBytes: (): number => this.memory.sizeBytes,
+    usedBy: (id: string): number => this.memory.used.get(id) ?? 0,
+    measure: (): { usedBytes: number; freeBytes: number } => {
+      const usedBytes = this.memory.used.values().reduce((sum, bytes) => sum + bytes, 0);
+      return { usedBytes, freeBytes: this.memory.sizeBytes - usedBytes };
+    },
+  };
   /** Images that `create` accepts; all if absent. */
   images?: Set<string>;
   /** Digests by image reference; may change between calls, as after a push of the same tag. */

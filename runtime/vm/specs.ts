@@ -4,6 +4,7 @@ import { type Architecture, defaultSeccomp } from "../oci/seccomp.ts";
 import {
   DEFAULT_DEVICES,
   MASKED_PATHS,
+  OOM_SCORE_ADJ,
   READONLY_PATHS,
   type RuntimeSpec,
   type SpecMount,
@@ -41,7 +42,7 @@ export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Rec
   const guest = {
     ociVersion: spec.ociVersion,
     hostname: spec.hostname,
-    process: guestProcess({ ...spec.process }),
+    process: guestProcess({ ...spec.process, oomScoreAdj: OOM_SCORE_ADJ }),
     root: { ...spec.root, path: SHARED_ROOT },
     mounts: [...mounts, bindMount("/bin", GUEST_TOOLS, "ro")],
     linux: {

@@ -308,6 +308,23 @@ Deno.test("an application is deployed, updated and removed through any node", as
     await follow(first.remove({ application: "blog" }));
   });
 
+  await t.step("limits are not reserved, but updates and check count the memory in use", async () => {
+    const { sizeBytes } = n1.engine.memory;
+    const web = { image: "web:1", template: { exceedsDefaults: true, memory: 2 * sizeBytes / 2 ** 20 } };
+    const check = async () => JSON.stringify(await n1.call("hypercore.v1.LossService/Check", {}));
+    assert.equal((await blog({ web })).problem, "");
+    assert.doesNotMatch(await check(), /MiB left/);
+    const [{ nodeName, workload }] = n1.running.cluster.core.replicas("blog");
+    for (const { name, engine } of nodes) {
+      engine.memory.used.set(name === nodeName ? workload.id : "other", 0.75 * sizeBytes);
+    }
+    await until("no survivor has room", async () => /no other node has 18432 MiB left/.test(await check()));
+    await assert.rejects(blog({ web: { ...web, image: "web:2" } }, true), /18432 MiB.*stop-first/);
+    await blog({ web: { ...web, image: "web:2", stopFirst: true } }, true);
+    for (const { engine } of nodes) engine.memory.used.clear();
+    await follow(first.remove({ application: "blog" }));
+  });
+
   await t.step("a failed update keeps a new replica with data, until its rollback", async () => {
     const mounts = [{ type: "volume", source: "blog_pages", target: "/data" }];
     const dependsOn = [{ service: "store", condition: "healthy" }];

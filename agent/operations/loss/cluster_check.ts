@@ -269,6 +269,7 @@ export class ClusterCheck {
       0,
       MAX_FOLDERS,
     );
+    const byNode = Map.groupBy(workloads, (each) => each.nodeId);
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
     const calls = new Semaphore(MAX_PROBED);
     await Promise.all(nodes.map((node, at) =>
@@ -284,6 +285,10 @@ export class ClusterCheck {
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
             Math.max(0, Number(nowMs) - Date.now());
           node.probe = { ...probe, clockOffsetMs };
+          node.free = { ...node.free, memoryMib: probe.freeMemoryMib ?? node.free.memoryMib };
+          for (const each of byNode.get(node.id) ?? []) {
+            each.usedMemoryMib = probe.usedMemoryMib[each.state.id];
+          }
         } catch (error) {
           signal.throwIfAborted();
           node.probeFailure = reasonOf(error);
@@ -378,7 +383,7 @@ export interface ProbeOptions {
   engine: Pick<ContainerEngine, "diskLevels">;
   images: Pick<Images, "names">;
   copyFiles: Pick<CopyFiles, "refusal">;
-  manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
+  manager: Pick<WorkloadManager, "checkNode" | "portFailures" | "room" | "usedMemoryMib">;
   ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
   trial: Pick<ContainerTrial, "failure">;
@@ -417,6 +422,8 @@ export async function probeNode(
     needsNoMajority: config.quorum === "any",
     ...restic,
     trialFailure,
+    freeMemoryMib: Math.floor(manager.room().memoryBytes / 2 ** 20),
+    usedMemoryMib: manager.usedMemoryMib(),
     emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
     refusesCopies: copyRefusal !== undefined,
     refusal,

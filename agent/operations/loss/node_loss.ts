@@ -409,7 +409,8 @@ export class NodeLoss {
     const { milliCpus, memoryMib: memory } = resourcesOf(workloads);
     const request = create(VmSpawnRequestSchema, {
       ...withoutVolumes(workloads[0].request),
-      ...(workloads.length > 1 && { cores: 0, milliCpus, memory }),
+      ...(workloads.length > 1 &&
+        { cores: 0, milliCpus, memory, memoryReservationBytes: BigInt(memory) << 20n }),
       constraints: [...new Set(workloads.flatMap(({ request }) => request.constraints))],
     });
     return (await placer.choose(request, { isFollowing: true, signal })).nodeId;

@@ -14,10 +14,10 @@ import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
-import { parseStored } from "../../spec/mod.ts";
+import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { Room } from "./core/packing.ts";
-import { usageOf } from "../../workloads/admission.ts";
+import { type Usage, usageOf } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
@@ -65,6 +65,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
 
 /** A replica that the rollout would start. */
 interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
+  /** Id of the replica that it replaces. */
+  formerId?: string;
   eligibility: Eligibility;
 }
 
@@ -114,34 +116,38 @@ export class Preflight {
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
     const pinned = subject.takeOver ? this.#pinHere(turnover.starts) : {};
-    const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds).sort((a, b) =>
-      a.length - b.length
-    );
+    const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds)
+      .sort((a, b) => a.length - b.length);
     // Nodes that get no replica still open the host ports.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
     const rooms = new Map<string, Room>();
+    const usedMib: Record<string, number> = {};
     const warned: { name: string; text: string }[] = [];
     const takeOver = subject.isDryRun ? subject.takeOver : undefined;
     const nameOf = (id: string) => names.get(id)!;
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
-          const { room, warnings } = await this.#survey(nodeId, {
+          const { room, usedMemoryMib, warnings } = await this.#survey(nodeId, {
             ...turnover,
             vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
             pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
             signal: subject.signal,
           });
           if (room !== undefined) rooms.set(nodeId, room);
+          // If all old replicas stop first, the update adds nothing. It may be the cure for a full memory.
+          if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
           warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));
         }),
       );
-      const replicas = newReplicas(turnover.starts, subject).map((each) => ({
+      const replicas = newReplicas(turnover.starts, { ...subject, usedMib }).map((each) => ({
         ...each,
         nodeIds: each.nodeIds.filter((id) => rooms.has(id)),
       }));
       // Nodes that were not asked yet may have room for all.
-      const predecessors = unasked.length > 0 ? [] : this.#predecessors(application, turnover);
+      const predecessors = unasked.length > 0
+        ? []
+        : this.#predecessors(application, { ...turnover, usedMib });
       const cluster = { rooms, predecessors, nameOf };
       const plan = planAtSources(replicas, { ...cluster, sourceNodes: subject.sourceNodes }) ??
         planRollingRoom(replicas, cluster);
@@ -263,7 +269,14 @@ export class Preflight {
       }).catch((error) => {
         throw serviceError(error, { service, action });
       });
-      starts.push({ id: replica.id, slot: replica.slot, lanes, service, eligibility });
+      starts.push({
+        id: replica.id,
+        slot: replica.slot,
+        lanes,
+        service,
+        eligibility,
+        formerId: before?.workload.id,
+      });
     }
     return { starts, replaced, ending: [...ending], yielding };
   }
@@ -282,7 +295,7 @@ export class Preflight {
   }
 
   /** Returns the replaced replicas whose room the nodes do not report as free. */
-  #predecessors(application: string, { replaced, ending }: Turnover): Predecessor[] {
+  #predecessors(application: string, { replaced, ending, usedMib }: Turnover & Measured): Predecessor[] {
     const { store } = this.#options;
     const releases = store.revisions(application).flatMap(({ value }) => value.services);
     return replaced.filter((instance) => !ending.includes(instance)).flatMap(({ nodeId, workload }) => {
@@ -296,7 +309,7 @@ export class Preflight {
         service: release.service!.name,
         slot,
         nodeId,
-        usage: usageOf([parseStored(release.service!.template!)]),
+        usage: expectedUsage(parseStored(release.service!.template!), usedMib?.[workload.id]),
       };
     });
   }
@@ -305,7 +318,7 @@ export class Preflight {
   async #survey(
     nodeId: string,
     options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
-  ): Promise<{ room?: Room; warnings: string[] }> {
+  ): Promise<{ room?: Room; usedMemoryMib?: Record<string, number>; warnings: string[] }> {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
@@ -328,7 +341,7 @@ export class Preflight {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      return { room: roomOf(answer), warnings };
+      return { room: roomOf(answer), usedMemoryMib: answer.usedMemoryMib, warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
@@ -362,9 +375,9 @@ export class Preflight {
 }
 
 /** Returns the replicas with the nodes that have not refused them so far. Throws if one has none. */
-function newReplicas(starts: readonly Start[], { action }: Subject): Successor[] {
-  return starts.map(({ service, eligibility, ...rest }) => {
-    const needs = usageOf([specOf(service)]);
+function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Measured): Successor[] {
+  return starts.map(({ service, eligibility, formerId = "", ...rest }) => {
+    const needs = expectedUsage(specOf(service), usedMib?.[formerId]);
     try {
       return {
         ...rest,
@@ -377,6 +390,18 @@ function newReplicas(starts: readonly Start[], { action }: Subject): Successor[]
       throw serviceError(error, { service, action });
     }
   });
+}
+
+interface Measured {
+  /** Memory that the replaced replicas use, by their ids. */
+  usedMib?: Readonly<Record<string, number>>;
+}
+
+/** Returns what a replica takes of a node, if it uses as much memory as was measured for it or its predecessor. */
+function expectedUsage(spec: WorkloadSpec, usedMib = 0): Usage {
+  const usage = usageOf([spec]);
+  const usedBytes = Math.min(usedMib * 2 ** 20, spec.usesFreeMemory ? Infinity : spec.memoryBytes);
+  return { ...usage, memoryBytes: Math.max(usage.memoryBytes, usedBytes) };
 }
 
 function roomOf(answer: PreviewResponse): Room {

@@ -416,12 +416,13 @@ export class LocalNode {
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
     const present = await images.names().catch(() => []); // the offer is valid without this field
-    const { capacity, usage } = manager;
+    const room = manager.room();
     const active = [...this.#active().values()];
     return create(OfferSchema, {
       nodeId,
-      freeMilliCpus: Math.max(0, capacity.milliCpus - usage.milliCpus),
-      freeMemoryBytes: BigInt(Math.max(0, capacity.memoryBytes - usage.memoryBytes)),
+      freeMilliCpus: room.milliCpus,
+      freeMemoryBytes: BigInt(room.memoryBytes),
+      unclaimedMemoryBytes: BigInt(room.unclaimedBytes),
       workloads: active.length,
       imagePresent: present.some(({ name, digest }) => {
         if (imageDigest === "") return isSameImage(name, imageRef);

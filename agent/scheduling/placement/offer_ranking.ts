@@ -10,7 +10,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";
-import { allocatedMib, reservedMilliCpus } from "../../spec/resources.ts";
+import { allocatedMib, claimedBytes, memorySpecOf, reservedMilliCpus } from "../../spec/resources.ts";
 import { isVm } from "../../spec/vm.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
@@ -56,8 +56,10 @@ export interface OfferRankingOptions {
 export const WEIGHT = {
   /** Weight of the policy score. */
   policy: 1_000,
-  /** Weight of the fraction of memory that stays free once the workload runs. */
+  /** Weight of the fraction of memory that stays free if this workload and all others use their limits. */
   freeMemory: 4,
+  /** Penalty for the fraction of the workload's memory limit that is not really free. It outweighs the limits of the others. */
+  missingMemory: -8,
   /** Weight of the previous node, to which the rollout has pulled the image. */
   previousNode: 1.5,
   /** Weight of the image's presence on the node, unless that leads by more than {@linkcode MAX_LEAD} workloads. */
@@ -116,6 +118,8 @@ interface Load {
   sameImage: number;
   hasImage: boolean;
   freeBytes: number;
+  /** See `Offer.unclaimed_memory_bytes`. */
+  unclaimedBytes: number;
 }
 
 /**
@@ -359,7 +363,7 @@ export class OfferRanking {
   #seemsFull({ id, capacity }: PlacementCandidate): boolean {
     if (capacity === undefined || this.#offers.has(id)) return false;
     return capacity.milliCpus - capacity.usedMilliCpus < reservedMilliCpus(this.#options.request) ||
-      capacity.memoryBytes - capacity.usedMemoryBytes < this.#wantedBytes();
+      capacity.memoryBytes - capacity.usedMemoryBytes < allocatedMib(this.#options.request) * MEBIBYTE;
   }
 
   #standings(
@@ -424,10 +428,14 @@ export class OfferRanking {
       ...loads.filter(({ freeBytes }) => freeBytes > 0).map(({ workloads }) => workloads),
     );
     return candidates.map((candidate, at) => {
-      const { workloads, sameImage, hasImage, freeBytes } = loads[at];
+      const { workloads, sameImage, hasImage, freeBytes, unclaimedBytes } = loads[at];
       const totalBytes = Number(candidate.capacity?.memoryBytes ?? mostFreeBytes);
-      const freeShare = Math.min(1, Math.max(0, (freeBytes - this.#wantedBytes()) / totalBytes));
+      const freeShare = Math.min(1, Math.max(0, (unclaimedBytes - this.#wantedBytes()) / totalBytes));
+      const missingShare = candidate.capacity === undefined
+        ? 0
+        : Math.max(0, 1 - freeBytes / Math.min(totalBytes, this.#wantedBytes()));
       return WEIGHT.freeMemory * Math.round(freeShare / MEMORY_STEP) * MEMORY_STEP +
+        WEIGHT.missingMemory * Math.round(missingShare / MEMORY_STEP) * MEMORY_STEP +
         WEIGHT.sameImage * (sameImage / mostSame) +
         (hasImage && workloads <= fewest + MAX_LEAD ? WEIGHT.imagePresent : 0) +
         this.#previousNodePoints(candidate);
@@ -440,13 +448,14 @@ export class OfferRanking {
     const added = workloads - (offer ?? candidate).workloads;
     const sameImage = (offer ?? candidate).sameImage + added;
     const { memoryBytes = 0n, usedMemoryBytes = 0n } = candidate.capacity ?? {};
+    const freeBytes = Number(offer?.freeMemoryBytes ?? memoryBytes - usedMemoryBytes);
     return {
       workloads,
       sameImage,
       // A workload that is being started brings the image.
       hasImage: offer !== undefined && (offer.imagePresent || added > 0),
-      freeBytes: Number(offer?.freeMemoryBytes ?? memoryBytes - usedMemoryBytes) -
-        added * this.#wantedBytes(),
+      freeBytes: freeBytes - added * this.#wantedBytes(),
+      unclaimedBytes: Number(offer?.unclaimedMemoryBytes ?? freeBytes) - added * this.#wantedBytes(),
     };
   }
 
@@ -465,7 +474,7 @@ export class OfferRanking {
   }
 
   #wantedBytes(): number {
-    return allocatedMib(this.#options.request) * MEBIBYTE;
+    return claimedBytes(memorySpecOf(this.#options.request));
   }
 }
 

@@ -46,6 +46,18 @@ Deno.test("the node with the most free memory is ranked first", () => {
   assert.deepEqual([placing.next(), placing.next(), placing.next()], ["b", "a", undefined]);
 });
 
+Deno.test("limits rank nodes, but memory that is really free counts for more", () => {
+  const placing = placement(["a", "b", "c"].map((id) => candidate(id)), {
+    exceedsDefaults: true,
+    memory: 2048,
+  });
+  placing.ask();
+  placing.offered("a", offer(1, { unclaimedMemoryBytes: 8n * GIB }));
+  placing.offered("b", offer(7, { unclaimedMemoryBytes: 0n }));
+  placing.offered("c", offer(6, { unclaimedMemoryBytes: 5n * GIB }));
+  assert.deepEqual(placing.order(), ["c", "b", "a"]);
+});
+
 Deno.test("the Go original is not asked for a workload with a time to live", () => {
   const nodes = [candidate("original", { tags: {} }), candidate("agent", { tags: { hc: "3" } })];
   assert.deepEqual(placement(nodes, { ttlSeconds: 5 }).ask(), ["agent"]);

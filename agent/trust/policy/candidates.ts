@@ -7,7 +7,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SecurityOptions } from "../../../runtime/engine.ts";
 import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../../spec/limits.ts";
-import { reservedMemoryMib } from "../../spec/resources.ts";
+import { requestedMemoryMib } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import { defined, type Policy } from "./policy.ts";
 
@@ -53,6 +53,8 @@ export interface PlacementRequest {
   /** CPU that a node allocates; by default `milliCpus`. */
   reservedMilliCpus?: number;
   memoryBytes: number;
+  /** Memory that a node allocates; by default `memoryBytes`. */
+  reservedBytes?: number;
   /** Whether the workload may exceed `milliCpus` while CPUs are idle. */
   usesIdleCpus?: boolean;
   /** Whether the workload may exceed `memoryBytes` while memory is free. */
@@ -180,7 +182,7 @@ export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkloa
     image: sourceRequest?.imageRef ?? "",
     labels: sourceRequest?.labels ?? {},
     milliCpus,
-    memoryBytes: (sourceRequest ? reservedMemoryMib(sourceRequest) : DEFAULT_MEMORY_MIB) * MEBIBYTE,
+    memoryBytes: (sourceRequest ? requestedMemoryMib(sourceRequest) : DEFAULT_MEMORY_MIB) * MEBIBYTE,
   };
 }
 

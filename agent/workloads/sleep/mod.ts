@@ -497,7 +497,7 @@ export class Sleeper implements WorkloadSleeper {
     const { ledger, options: { setTimer } } = this.#context;
     workload.setTimer(setTimer(() => {
       if (workload.phase !== "sleeping") return;
-      if (ledger.refusal(workload.spec, new Set([workload.id]))) this.#awaitRoom(workload);
+      if (ledger.changeRefusal(workload.id, workload.spec)) this.#awaitRoom(workload);
       else workload.enter("sleeping", idleReason(workload));
     }, ROOM_POLL_MS));
   }

@@ -491,9 +491,10 @@ export function nodeCheck(
 
 /** Returns the obstacle for workloads that need these resources, and fit on no other node. */
 export function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
+  const cpus = milliCpus === 0 ? "" : `${milliCpus / 1000} vCPUs and `;
   return {
-    reason: `no other node has ${milliCpus / 1000} vCPUs and ${memoryMib} MiB left for it`,
-    remedy: "add a node, or reserve less CPU and memory",
+    reason: `no other node has ${cpus}${memoryMib} MiB left for it`,
+    remedy: "add a node or memory, or let workloads use and reserve less",
   };
 }
 

@@ -53,7 +53,7 @@ export interface NodeInfo {
   conditions?: readonly Condition[];
   /** What its beacon announces, such as `runtime:vm/qemu`; absent if that is unknown. */
   capabilities?: readonly string[];
-  /** What is not allocated to workloads. */
+  /** What is not allocated to workloads. Once it has answered, also without the memory that is in use. */
   free: Resources;
   /** Its answer; absent if it was not asked, or has not answered. */
   probe?: Omit<NodeProbe, "$typeName" | "nowMs"> & {
@@ -88,6 +88,8 @@ export interface WorkloadInfo {
   /** The request with which another node can start it; only the published one unless `isComplete`. */
   request: VmSpawnRequest;
   isComplete: boolean;
+  /** Measured without cached files; absent if its node has not answered. */
+  usedMemoryMib?: number;
   /** Whether its image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
   /** Whether its application has copies, so that other nodes should keep its image. */
@@ -155,12 +157,14 @@ export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: 
   return node?.life === "live" && node.tags[TAG.voter] === id;
 }
 
-/** Returns what a node allocates to these workloads. */
-export function resourcesOf(workloads: readonly Pick<WorkloadInfo, "request">[]): Resources {
+/** Returns what these workloads take of a node: their reservations, or the memory that they use if that is more. */
+export function resourcesOf(
+  workloads: readonly Pick<WorkloadInfo, "request" | "usedMemoryMib">[],
+): Resources {
   const sum = { milliCpus: 0, memoryMib: 0 };
-  for (const { request } of workloads) {
+  for (const { request, usedMemoryMib = 0 } of workloads) {
     sum.milliCpus += reservedMilliCpus(request);
-    sum.memoryMib += allocatedMib(request);
+    sum.memoryMib += Math.max(allocatedMib(request), usedMemoryMib);
   }
   return sum;
 }

@@ -61,7 +61,7 @@ Deno.test("a lack of room is reported with the remedy of what is missing", () =>
   };
   assert.match(
     problem({ milliCpus: 1000 }),
-    /MiB left\); lower cpus or --cpu, or raise the agent's --vcpu-limit; or stop/,
+    /MiB left\); lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit; or stop/,
   );
   assert.match(
     problem({ milliCpus: 2000, addresses: 1 }),

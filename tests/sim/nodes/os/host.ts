@@ -11,7 +11,6 @@ export const [MTU, HEADER_BYTES] = [1_500, 40];
 
 /** What the kernel shows of a machine with 8 GiB. */
 const PROC_FILES = {
-  "meminfo": "MemTotal: 8388608 kB\nMemAvailable: 8000000 kB\n",
   "stat": "cpu  0 0 0 0 0 0 0 0\n",
   "self/mountinfo": "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n",
 };
