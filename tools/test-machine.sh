@@ -44,6 +44,10 @@ if [ "${HYPERCORE_STEPS:-folders}" = folders ]; then
   on_each_suite tests/machine/folders.ts
   [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
 fi
+if [ "${HYPERCORE_STEPS:-memory}" = memory ]; then
+  deno test -A --no-check tests/machine/memory.ts || status=1
+  [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
+fi
 
 # The same code with another version number, for the upgrade.
 mkdir "$work/source"

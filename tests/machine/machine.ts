@@ -12,7 +12,7 @@ export const ADDRESS = "10.77.0.2";
 export const LAN_ADDRESS = "10.77.0.1";
 
 /** Timeout of a command or a wait, long enough for software emulation on a busy host, milliseconds. */
-const TIMEOUT_MS = 1_200_000;
+export const TIMEOUT_MS = 1_200_000;
 
 const CONTAINERD_LOG = "/var/lib/hypercore/containerd/containerd.log";
 

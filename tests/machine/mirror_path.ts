@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import { basename, dirname } from "node:path";
 import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import type { DelayRelay } from "../support/delay_relay.ts";
-import type { PathName } from "../support/storage_daemon.ts";
+import { type PathName, storageDaemonDir } from "../support/storage_daemon.ts";
 import { type Machine, VM_SCRIPT } from "./machine.ts";
 
 /** Shell pattern for the mount point of the machine's only mirrored volume. */
@@ -27,6 +28,20 @@ while (my $bytes = <STDIN>) {
 /** Returns the data path that the QEMU of the machine's Debian allows. */
 export function pathOf({ suite }: Machine): PathName {
   return suite === "bookworm" ? "two-trip" : "one-trip";
+}
+
+/** Gives a Debian 13 the storage daemon of Debian 12, with the libraries that it lacks, so that later mounts take the two-trip path. */
+export async function installTwoTripDaemon(machine: Machine): Promise<void> {
+  const program = `${await storageDaemonDir("two-trip")}/qemu-storage-daemon`;
+  const libraries = (await machine.onHost("ldd", [program])).match(/\/\S+\/lib(fuse3|aio)\.so\S+/g)!;
+  for (const file of [...libraries, program]) {
+    const path = await Deno.realPath(file);
+    await machine.put([basename(path)], {
+      from: dirname(path),
+      to: `/usr/local/${file === program ? "bin" : "lib"}`,
+    });
+  }
+  await machine.run("ldconfig");
 }
 
 /** Asserts that `via` reports that path for the machine's volume, and that the kernel has accepted the settings of the loop device. */

@@ -16,6 +16,7 @@
 # VM_NODE   2 selects a second machine there, at 10.77.0.3, which is destroyed with the first one at the latest
 # VM_DIR    directory of all files. VM_DIR/VM_LAN/mirror has the mirror, which the machine expects at http://10.77.0.1/.
 #           The serial console is written to VM_DIR/VM_LAN/console, and that of the second machine to node2/console there.
+# VM_MIB    memory of the machine; 3072 by default. It has no swap.
 # VM_ACCEL  QEMU's accelerator; tcg (software emulation) by default
 # VM_EXTRA  further packages that `image` installs, which is much faster than in the machine
 set -euo pipefail
@@ -34,7 +35,7 @@ netns=hcvm-$lan
 case $vm_arch in
   amd64)
     # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
-    qemu=(qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu 'max,la57=off,erms=off,fsrm=off')
+    qemu=(qemu-system-x86_64 -L /usr/share/seabios -accel "${VM_ACCEL:-tcg}" -cpu 'max,la57=off,erms=off,fsrm=off,mpx=off,smap=off')
     console=ttyS0 in_namespace=(unshare --mount)
     ;;
   arm64)
@@ -123,7 +124,7 @@ boot() {
   fi
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
   # norandmaps loads a program at the same addresses each time. With QEMU 7.2, that halves the CPU time of a repeated command of ours.
-  outside "${qemu[@]}" -m 3072 -nodefaults -display none \
+  outside "${qemu[@]}" -m "${VM_MIB:-3072}" -nodefaults -display none \
     -kernel "$dir/kernel" -initrd "$dir/initrd" -append "root=/dev/vda ro console=$console net.ifnames=0 mitigations=off norandmaps loglevel=4" \
     -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
