@@ -1,6 +1,6 @@
 /** Where the hierarchy of cgroups v2 is mounted, or those of v1. */
 export const CGROUP_ROOT = "/sys/fs/cgroup";
-/** Name of the cgroup of backup programs, beside those of the containers. It is no valid id of a container. */
+/** Name of the cgroup of backup programs and other helpers, beside those of the containers. It is no valid id of a container. */
 export const BACKUP_CGROUP = "_backups";
 
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */

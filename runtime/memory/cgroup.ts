@@ -68,6 +68,11 @@ export class MemoryCgroup {
     };
   }
 
+  /** Returns how often its processes and those of its descendants have had to read a mapped page, such as their code, from a disk. */
+  majorFaults(): number {
+    return valueOf(this.read("stat"), this.isUnified ? "pgmajfault" : "total_pgmajfault");
+  }
+
   get #limitName(): string {
     return this.isUnified ? "max" : "limit_in_bytes";
   }

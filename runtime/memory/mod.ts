@@ -8,10 +8,11 @@
 import { existsSync } from "node:fs";
 import { sumOf } from "../container/usage.ts";
 import type { MemoryGauge } from "../engine.ts";
+import { runCommand } from "../lib/command.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
-import { CGROUP_ROOT } from "../lib/mounts.ts";
+import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
 import { nextTick } from "../lib/ticks.ts";
 import { type CgroupMemory, MemoryCgroup } from "./cgroup.ts";
 
@@ -25,6 +26,15 @@ const MARGIN_BYTES = 32 * MIB;
 /** Smallest change of the limit that is written. */
 const STEP_BYTES = 4 * MIB;
 const INTERVAL_MS = 2_000;
+/** Room for cached files below which containers that must read their code again count as thrashing. A falling limit leaves more. */
+const MIN_CACHE_BYTES = MARGIN_BYTES / 2;
+/** Enters the cgroup `$ARGV[0]` once its own code is loaded, and fills `$ARGV[1]` bytes of memory there. */
+const ALLOCATE = `my ($dir, $bytes) = @ARGV;
+mkdir $dir;
+open(my $zeros, "<", "/dev/zero") or die "$!\\n";
+open(my $procs, ">", "$dir/cgroup.procs") or die "$!\\n";
+syswrite($procs, "0") && sysread($zeros, my $buffer, $bytes) or die "$!\\n";`;
+const ALLOCATE_TIMEOUT_MS = 60_000;
 
 /** The memory of all containers of a node. */
 export interface ContainersMemory extends CgroupMemory {
@@ -38,6 +48,8 @@ export class NodeMemory implements MemoryGauge {
   readonly #containers: MemoryCgroup;
   readonly #meminfoFile: string;
   readonly #zfsFile: string | undefined;
+  /** The containers' major page faults at the latest {@linkcode endThrashing}; Infinity if they had room then. */
+  #majorFaults = Infinity;
 
   /** `root` is the directory with `proc` and `sys`; for tests. */
   constructor(namespace: string, root = "") {
@@ -79,17 +91,44 @@ export class NodeMemory implements MemoryGauge {
     if (Math.abs(wantedBytes - limitBytes) >= STEP_BYTES) await this.#setLimit(wantedBytes);
   }
 
-  /** Keeps adjusting the limit. Disposal lifts it, because a limit that no agent raises could kill on a machine with free memory. */
+  /**
+   * Makes the kernel kill a process if the containers have been thrashing at their limit since the previous call.
+   *
+   * The kernel kills only when it can reclaim nothing. But a program whose code is evicted all the time hardly allocates any more, so all
+   * containers can stall for minutes just short of that point. A helper, whose code is cached outside of the limit, therefore allocates the
+   * rest. The kernel still chooses the victim, and kills none if it finds the memory elsewhere. Throws if the helper fails.
+   */
+  async endThrashing(signal?: AbortSignal): Promise<void> {
+    const containers = this.#containers;
+    const isFull = containers.limitBytes() - containers.measure().usedBytes < MIN_CACHE_BYTES;
+    const before = this.#majorFaults;
+    this.#majorFaults = isFull ? containers.majorFaults() : Infinity;
+    if (!isFull || this.#majorFaults <= before) return;
+    const { code, stderr } = await runCommand({
+      program: "perl",
+      args: ["-e", ALLOCATE, containers.child(BACKUP_CGROUP).dir, String(MIN_CACHE_BYTES)],
+      timeoutMs: ALLOCATE_TIMEOUT_MS,
+      signal,
+    });
+    if (code !== 0) {
+      throw new Error(`Cannot allocate in "${containers.dir}": ${stderr.trim() || "the helper was killed"}`);
+    }
+  }
+
+  /** Keeps adjusting and enforcing the limit. Disposal lifts it, because a limit that no agent raises could kill on a machine with free memory. */
   limitContainers(log: Log): AsyncDisposable {
     const closing = new AbortController();
     let lastReason: string | undefined;
     const warn = (error: unknown) => {
       const reason = reasonOf(error);
-      if (reason !== lastReason) log.warn("cannot change the memory limit of all containers", { reason });
+      if (reason !== lastReason) log.warn("cannot maintain the memory limit of all containers", { reason });
       lastReason = reason;
     };
     const running = (async () => {
-      do await this.adjustLimit().catch(warn); while (await nextTick(INTERVAL_MS, closing.signal));
+      do {
+        await this.adjustLimit().catch(warn);
+        await this.endThrashing(closing.signal).catch((error) => closing.signal.aborted || warn(error));
+      } while (await nextTick(INTERVAL_MS, closing.signal));
       await this.#setLimit(Infinity).catch(warn);
     })();
     return {

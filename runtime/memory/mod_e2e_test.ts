@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { until } from "../../tests/support/until.ts";
 import { removeCgroup } from "../container/lost_processes.ts";
+import { runCommand } from "../lib/command.ts";
 import { silentLog } from "../lib/log.ts";
 import type { Command } from "../volumes/sandbox.ts";
 import { MemoryCgroup } from "./cgroup.ts";
@@ -60,6 +62,19 @@ Deno.test("a full memory ends the backup, then the culprit, and never the databa
   assert.deepEqual([await backup(0), await leak(100), await database(0)], [false, false, true]);
   assert.deepEqual(["database", "leak", "leak"].map((id) => kills.take(id)), [undefined, "node", undefined]);
 
+  // A leak stalls just short of the limit. That is harmless until a container must read its code again.
+  const stalled = await container("stalled", 512);
+  while (all.limitBytes() - all.measure().usedBytes > 10 * MIB) assert.ok(await stalled(1));
+  await memory.endThrashing();
+  await memory.endThrashing();
+  assert.ok(await stalled(0));
+  await runEvictedProgram(all.child("database"));
+  await until("the leak is killed", async () => {
+    await memory.endThrashing();
+    return !await stalled(0);
+  });
+  assert.deepEqual([await database(0), kills.take("stalled")], [true, "node"]);
+
   const small = await container("small", 16);
   assert.deepEqual([await small(32), kills.take("small")], [false, "limit"]);
 
@@ -69,3 +84,16 @@ Deno.test("a full memory ends the backup, then the culprit, and never the databa
   await memory.limitContainers(silentLog)[Symbol.asyncDispose]();
   assert.equal(all.limitBytes(), Infinity);
 });
+
+/** Runs a program in a cgroup after dropping it from the page cache. It lies in /var/tmp, because /tmp may have no disk. */
+async function runEvictedProgram({ dir }: MemoryCgroup): Promise<void> {
+  const script = /* sh */ `copy=$(mktemp -p /var/tmp); trap 'rm "$copy"' EXIT
+    dd if=/bin/bash of="$copy" conv=fsync; dd if="$copy" iflag=nocache count=0; chmod +x "$copy"
+    echo 0 >"$0/cgroup.procs"; "$copy" -c :`;
+  const { code, stderr } = await runCommand({
+    program: "sh",
+    args: ["-ec", script, dir],
+    timeoutMs: Infinity,
+  });
+  assert.equal(code, 0, stderr);
+}
