@@ -74,9 +74,7 @@ export class LaterWings {
     this.#apps?.isRollingOut(id, replica) ?? false;
   readonly hasRollout = () => this.#apps?.hasRollout ?? false;
   readonly isHome = () =>
-    this.opened.wings?.storage.registers.records.homes.all().some(({ nodeId }) =>
-      nodeId === this.#node.nodeId
-    ) ?? false;
+    this.opened.wings?.storage.registers.records.homes.nodeIds().has(this.#node.nodeId) ?? false;
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;
   readonly routes = (own: OwnRoutes): RouteUpdate => ({

@@ -229,7 +229,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     manager,
     placement,
     apps,
-    homes: volumeRecords.homes,
+    volumeRecords,
     otherMembers: (replica) => apps.otherMembers(replica, volumeRecords),
     log,
     takeovers,
@@ -240,7 +240,6 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
   };
   stack.add(openFailback({
     nodeId: identity.nodeId,
-    nodeName: config.nodeName,
     afterMs: config.failbackMs,
     core,
     network,

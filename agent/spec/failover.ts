@@ -31,6 +31,8 @@ export type FailoverObstacle =
   | { reason: "ended" }
   | { reason: "stopped" }
   | { reason: "global-service" }
+  /** It, or a workload of its group, depends on the machine that is its home. */
+  | { reason: "home-tie" }
   | { reason: "named-node"; node: string }
   | { reason: "restart-no" }
   /** Its volumes are not mirrored. Only `node lost` can restore their backups. */
@@ -85,6 +87,7 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   if (["completed", "failed", "stopping"].includes(status)) return { failsOver: false, reason: "ended" };
   if (status === "stopped") return { failsOver: false, reason: "stopped" };
   if (request.replica?.isGlobal) return { failsOver: false, reason: "global-service" };
+  if (request.homeTie !== undefined) return { failsOver: false, reason: "home-tie" };
   if (request.node !== "") return { failsOver: false, reason: "named-node", node: request.node };
   if (request.restart === "no") return { failsOver: false, reason: "restart-no" };
   if (hasVolumes && !isMirrored) return { failsOver: false, reason: "no-mirror" };

@@ -66,15 +66,20 @@ export function commonFolder(paths: readonly string[], others: readonly string[]
 }
 
 /**
- * Returns the name or id of the node that a request names, directly, by a constraint or by a real path. Only this lets a workload leave
+ * Returns the name or id of the node that a request names, directly, by a constraint, a real path or a tie. Only this lets a workload leave
  * the node with its pinned folders.
  */
 export function namedNode(
-  { node, constraints, mounts }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts">,
+  { node, constraints, mounts, homeTie }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts" | "homeTie">,
 ): string | undefined {
   return node ||
     constraints.map((text) => /^node\.(?:name|id)\s*=(?!~)\s*(.+)$/.exec(text.trim())?.[1]).find(Boolean) ||
-    pinnedHome({ mounts });
+    pinnedHome({ mounts }) || homeTie?.node;
+}
+
+/** Reports whether constraints choose a workload's nodes. The Compose key `platform` becomes one too, but asks for no other node. */
+export function hasPlacement({ constraints }: Pick<VmSpawnRequest, "constraints">): boolean {
+  return constraints.some((text) => !text.startsWith("node.arch="));
 }
 
 /** Returns the name of the node whose real paths keep a workload there; undefined if it has none. See `Mount.home`. */

@@ -122,7 +122,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       const lock = await n1.running.placement.locks.take("app/blog", "a restore").finally(locked.resolve);
       assert(lock.kind === "granted");
       await using _locked = { [Symbol.asyncDispose]: () => lock.release() };
-      await until("the return waits", () => homes.of("blog")!.groups.at(0)?.awaited.includes("restore"));
+      await until("the return waits", () => homes.nodeOf("blog")!.groups.at(0)?.awaited.includes("restore"));
       assert.match(
         await cli("apps blog"),
         /its files are on n2, and return after its deploy or restore has ended/,

@@ -126,8 +126,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
           return create(container, options);
         };
       }
-      await cli("cordon n1");
-      assert.match(await cli("move web --to n2"), /returns to its files on n1/);
+      await cli("drain n1 --min-uptime 0s", { code: 1 });
       assert.match(await cli("restart web"), /runs on n2 with the files of the last deploy/);
       await cli("uncordon n1");
       await until(
@@ -184,11 +183,27 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     assert.match(await cli("up --dry-run"), /app\.conf .* stays on this machine\n[^]*^= web /m);
   });
 
-  await step("a service also returns to a file outside its project", async () => {
+  await step("a file outside the project is a home too, which a move overrules", async () => {
     project("news", { web: { volumes: ["../mail/app.conf:/app.conf:ro"] } });
     await cli("up --yes");
-    await cli("move web --to n2");
+    assert.match(
+      await cli("move web --to n2"),
+      /stays away from its home n1 until it is moved back or replaced/,
+    );
+    await cli("up --yes --force-recreate");
     await until("it is back", () => placed("news").join() === "n1 ~/mail/app.conf");
+  });
+
+  await step("host-gateway keeps a service at home, until a constraint chooses its nodes", async () => {
+    const web = { extra_hosts: ["host:host-gateway"], restart: "always" };
+    project("tied", { web });
+    await cli("up --yes");
+    const reason = /stays on n1, because it uses host-gateway[^]*deploy.placement.constraints/;
+    assert.match(await cli("move web --to n2", { code: 1 }), reason);
+    assert.match((await runCli(["check", "tied"], root)).out.replaceAll(/\s+/g, " "), reason);
+    project("tied", { web: { ...web, deploy: { placement: { constraints: ["node.hostname != n1"] } } } });
+    await cli("up --yes");
+    await until("it has left", () => placed("tied").join() === "n2");
   });
 
   await step("Firecracker, which mounts no path, gets a copy of a small one", async () => {

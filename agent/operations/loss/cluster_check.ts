@@ -18,7 +18,7 @@ import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
 import type { HomeRecords } from "../../storage/volumes/home_records.ts";
-import { formerHomeFinding, homeFindings } from "./core/home_findings.ts";
+import { absenceFinding, formerHomeFinding, homeFindings } from "./core/home_findings.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -82,8 +82,8 @@ export interface ClusterCheckOptions extends ProbeOptions {
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
-  appHomes: Pick<AppHomes, "of">;
-  homes: Pick<HomeRecords, "all" | "former">;
+  appHomes: Pick<AppHomes, "of" | "absences">;
+  homes: Pick<HomeRecords, "nodes" | "former">;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
   fitness: RefusalsOptions["fitness"];
@@ -118,7 +118,7 @@ export class ClusterCheck {
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
-      ...this.#folderFindings(),
+      ...this.#homeFindings(),
       ...entryFindings(snapshot, domains),
       ...visitorFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
@@ -142,7 +142,7 @@ export class ClusterCheck {
       workload.id === name || workload.sourceRequest?.name === name
     );
     const down = downFindings(appStates.list(name), named);
-    const folders = this.#folderFindings(name);
+    const folders = this.#homeFindings(name);
     if (workloads.length + down.length + folders.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
         "not-found",
@@ -201,12 +201,13 @@ export class ClusterCheck {
     return outageOf(snapshot);
   }
 
-  /** Returns the findings about the folders in place of one application, or of all. */
-  #folderFindings(name?: string): Finding[] {
+  /** Returns the findings about the home of one application, or of all. */
+  #homeFindings(name?: string): Finding[] {
     const { homes, appHomes } = this.#options;
-    const names = name === undefined ? homes.all().map(({ application }) => application) : [name];
+    const names = name === undefined ? homes.nodes().map(({ application }) => application) : [name];
     return [
       ...names.flatMap((each) => homeFindings(each, appHomes.of(each))),
+      ...names.flatMap((each) => appHomes.absences(each).map((absence) => absenceFinding(each, absence))),
       ...homes.former().filter(({ application }) => application === (name ?? application)).map(
         formerHomeFinding,
       ),

@@ -31,7 +31,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { namedNode, pinnedFolders } from "../../spec/folders.ts";
 import type { Writers } from "../../cluster/records/core/writers.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
-import type { Home } from "../../storage/volumes/home_records.ts";
+import type { CoveringNode } from "../../storage/volumes/home_records.ts";
 import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from "./core/snapshot.ts";
@@ -119,7 +119,7 @@ export class Snapshots {
     for (const each of workloads) each.folderOwner = folderOwner(each.request, homes);
     return {
       nowMs: Date.now(),
-      homes,
+      homes: volumeRecords.homes.nodes(),
       headcount: core.headcount,
       nodes,
       workloads,
@@ -290,7 +290,7 @@ export class Snapshots {
   }
 }
 
-function folderOwner(request: VmSpawnRequest, homes: readonly Home[]): string | undefined {
+function folderOwner(request: VmSpawnRequest, homes: readonly CoveringNode[]): string | undefined {
   const pinned = pinnedFolders(request);
   return homes.find(({ node, folders }) =>
     pinned.length > 0 && node === namedNode(request) &&

@@ -22,6 +22,7 @@ const COPIED = [
   "registry/",
   "app-hostnames/",
   "app-folders/",
+  "app-home/",
   "acme-account/",
   "domain-certificate/",
   "api-token/",

@@ -30,7 +30,7 @@ import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revis
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
-import { isAdmin, type OnBehalf, type Principal } from "../../rpc/principal.ts";
+import { isAdmin, isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { withHome } from "../../spec/home/project_home.ts";
@@ -87,6 +87,9 @@ import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
 import { checkReservation, ProjectGuard, requireRoot } from "./home/project_guard.ts";
 import { checkEntry } from "./home/token_mounts.ts";
+import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
+import { withHomeTies } from "./home/staying_services.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -412,6 +415,7 @@ export class AppChanges {
         nodeId,
         isDeployed,
         folders: { ...folders, updatedImages: withPresentImages(folders.updatedImages, present) },
+        hasHome: this.#options.volumeRecords.homes.assigned(name) !== undefined,
         homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
       });
     } finally {
@@ -421,13 +425,13 @@ export class AppChanges {
 
   /** Makes a folder of this node the home of an application, if that has one. Throws `denied` for a token. */
   async takeHome(name: string, folder: string, options: ChangeOptions): Promise<void> {
-    const { nodeId, nodeName: node } = this.#options;
+    const { nodeId, nodeName: node, nowMs, volumeRecords: { homes } } = this.#options;
     const action = `check out "${name}"`;
-    await this.#recordForRoot(
-      name,
-      { action, ...options },
-      (folders) => withHome(folders, { node, nodeId, folder }),
-    );
+    await this.#recordForRoot(name, { action, ...options }, async (folders) => {
+      const before = homes.assigned(name);
+      await homes.assign(name, before && homeAt(before, { node, nodeId, nowMs: nowMs() }));
+      return withHome(folders, { node, nodeId, folder });
+    });
   }
 
   /** Implements `AppService.ReservePaths`. */
@@ -446,13 +450,13 @@ export class AppChanges {
   async #recordForRoot(
     name: string,
     options: ChangeOptions & { action: string },
-    next: (folders: Folders) => Folders,
+    next: (folders: Folders) => Folders | Promise<Folders>,
   ): Promise<void> {
     const { store, locks, nodeId } = this.#options;
     requireRoot(options.client, options.action);
     const lock = await locks.take(name, options);
     try {
-      await store.putFolders(name, next(store.folders(name)));
+      await store.putFolders(name, await next(store.folders(name)));
     } finally {
       await lock.release(nodeId);
     }
@@ -477,7 +481,9 @@ export class AppChanges {
       const counts = new Map(Object.entries(replicas));
       const scaled = services.map((service) => {
         const count = counts.get(service.name);
-        return count === undefined ? service : { ...service, replicas: count, isDisabled: count === 0 };
+        if (count === undefined) return service;
+        const { declaredReplicas = service.replicas } = service;
+        return { ...service, replicas: count, declaredReplicas, isDisabled: count === 0 };
       });
       checkApplication({ name, services: scaled, contents: [] }, action);
       const text = Object.entries(replicas).map(([service, count]) => `${service}=${count}`).join(" ");
@@ -610,6 +616,7 @@ export class AppChanges {
       if (onlyIfWithheld && !store.isWithheld(name)) {
         throw refusal(action, "already-exists", "clients can have reached it");
       }
+      await this.#leaveHome(name, { keepsVolumes: !removesVolumes && volumes().length > 0 });
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -633,7 +640,7 @@ export class AppChanges {
     options: ChangeOptions & { action: string; isRepair?: boolean },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, core, folders, leftVolumes, nodeId } = this.#options;
+    const { store, core, folders, leftVolumes, volumeRecords: { homes }, nodeId } = this.#options;
     const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
@@ -657,7 +664,15 @@ export class AppChanges {
           isDeployed: asked.deployed && asked.isChosen,
         }),
       };
-      const wanted = { ...asked, services };
+      const home = this.#homeAfter(name, {
+        deployed: asked.deployed,
+        takeOver: options.takeOver,
+        isNew: current === undefined,
+        leavesPlace: isRoot(options.client) && moved.wantsCopies && !store.folders(name).wantsCopies,
+        folders: moved,
+        services,
+      });
+      const wanted = { ...asked, services: options.isRepair ? services : withHomeTies(services, home) };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
       const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
       const { revision, key, contents, project, isNew } = this.#revise(name, {
@@ -691,7 +706,10 @@ export class AppChanges {
         if (!options.isDryRun && project !== undefined && isAdmin(options.client)) {
           await this.#keepProject(name, { key, project }, options);
         }
-        if (!options.isDryRun) await store.putFolders(name, moved);
+        if (!options.isDryRun) {
+          await store.putFolders(name, moved);
+          await homes.assign(name, home);
+        }
         isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
         return { plan, revision: key };
       }
@@ -710,11 +728,7 @@ export class AppChanges {
           {
             key,
             value: revision,
-            sourceNodes: sourceNodes(revision.services, {
-              folders: asked.folders,
-              home: asked.deployed?.home,
-              nodeName: this.#options.nodeName,
-            }),
+            sourceNodes: sourceNodes(revision.services, { folders: asked.folders, home }),
             covered: asked.deployed &&
               mirroredProject(revision.services.map(({ service }) => service!), moved),
             left,
@@ -739,6 +753,7 @@ export class AppChanges {
       isChanged = true;
       await store.putHostnames(name, inherited);
       await store.putFolders(name, moved);
+      await homes.assign(name, home);
       await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.
@@ -754,6 +769,26 @@ export class AppChanges {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  #homeAfter(name: string, change: Omit<HomeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {
+    const { core, volumeRecords, nodeName: node, nodeId, nowMs } = this.#options;
+    const isElsewhere = ({ name: service, template }: Service) =>
+      [
+        ...requestedVolumes(template!).flatMap((volume) => volumeRecords.holders(volume)),
+        ...core.replicas(name).filter(({ workload }) => workload.sourceRequest!.replica!.service === service),
+      ].some((each) => each.nodeId !== nodeId);
+    const before = volumeRecords.homes.assigned(name);
+    return homeAfter(before, { ...change, node, nodeId, isElsewhere, nowMs: nowMs() });
+  }
+
+  /** Forgets the home of an application that is being removed, unless the next `up` needs it. */
+  async #leaveHome(name: string, { keepsVolumes }: { keepsVolumes: boolean }): Promise<void> {
+    const { homes } = this.#options.volumeRecords;
+    const home = homes.assigned(name);
+    if (home === undefined) return;
+    const isKept = keepsVolumes || home.isMovedIn;
+    await homes.assign(name, isKept ? { ...home, replicas: {} } : undefined);
   }
 
   /** Stores files that have changed without an effect on the services, such as in a comment. */

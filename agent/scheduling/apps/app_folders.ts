@@ -8,12 +8,12 @@ import {
   type Service,
   type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { HomeNode } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { MAX_FOLDERS, withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { overlaps } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { guardsWith } from "./origins/present_data.ts";
@@ -128,21 +128,16 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
-/**
- * Returns the nodes on which services with new volumes should start, by service name: where their folders are about to be covered, or else
- * `nodeName` if root deploys there, so that `run -v` finds their volumes beside its folders. A stateful set is spread instead.
- */
+/** Returns the nodes on which services should start, by service name: where their folders are about to be covered, or else their home. */
 export function sourceNodes(
   releases: readonly ServiceRelease[],
-  { folders, home, nodeName }: Pick<Application, "folders" | "home"> & { nodeName: string },
+  { folders, home }: Pick<Application, "folders"> & { home: HomeNode | undefined },
 ): Map<string, string> {
-  const spread = statefulSets(releases, () => false).flat(2).map(({ release }) => release);
-  return new Map(releases.flatMap((release) => {
-    const { name, template, isGlobal } = release.service!;
+  return new Map(releases.flatMap(({ service }) => {
+    const { name, template } = service!;
     const volumes = requestedVolumes(template!);
-    const startsHere = home !== undefined && volumes.length > 0 && !isGlobal && !spread.includes(release);
     const node = folders?.volumes.find(({ volume }) => volumes.includes(volume))?.node ??
-      (startsHere && nodeName);
+      (home && Object.hasOwn(home.replicas, name) && home.node);
     return node ? [[name, node]] : [];
   }));
 }

@@ -3,6 +3,7 @@ import {
   type AppHome,
   AppHomeSchema,
   type HomeFolder,
+  type HomeGroup,
   type SharedFolder,
   SharedFolderSchema,
   type SharedVolume,
@@ -23,7 +24,7 @@ export interface AppHomesOptions {
   isCutOff?(path: string, home: Home): boolean;
 }
 
-/** Tells users where the files of covered folders are. The applications need not exist. */
+/** Tells users where the files of covered folders are, and when services return home. The applications need not exist. */
 export class AppHomes {
   readonly #options: AppHomesOptions;
 
@@ -34,7 +35,7 @@ export class AppHomes {
   /** Returns undefined for an application without covered folders. */
   of(application: string): AppHome | undefined {
     const { volumeRecords } = this.#options;
-    const home = volumeRecords.homes.of(application);
+    const home = volumeRecords.homes.nodeOf(application);
     if (home === undefined) return undefined;
     const { node, nodeId, isLost } = home;
     const folders = home.folders.map((folder) => ({
@@ -43,6 +44,18 @@ export class AppHomes {
       absence: this.#absence(folder, home),
     })).filter(({ holder }) => holder !== undefined || !isLost);
     return folders.length === 0 ? undefined : create(AppHomeSchema, { node, nodeId, isLost, folders });
+  }
+
+  /** Returns a sentence for each group without a covered folder that is away from a reachable home. */
+  absences(application: string): string[] {
+    const { core, volumeRecords: { homes } } = this.#options;
+    const home = homes.nodeOf(application);
+    if (home === undefined || home.isLost || core.unreachable([home.nodeId]).length > 0) return [];
+    return home.groups.filter(({ isAway, isCovered }) => isAway && !isCovered).map((group) => {
+      const wayBack = `"hypercore move ${application}/${group.name} --to ${home.node}"`;
+      const time = homes.isMovedAway({ home, group }) ? `with ${wayBack}` : returnText(group, wayBack);
+      return `${group.name} returns to its home ${home.node} ${time}`;
+    });
   }
 
   /** Returns the folders that the other applications have covered. */
@@ -94,10 +107,12 @@ export class AppHomes {
       if (isDown) return `${home.node} is unreachable`;
       return problem || (this.#options.isCutOff?.(path, home) ? "the path does not lead to its volume" : "");
     }
-    if (volumeRecords.homes.isMovedAway(volume, home)) {
-      return `${place} after a move, and return with ${this.#wayBack(volume, home)}`;
+    const group = home.groups.find(({ volumes }) => volumes.includes(volume));
+    const wayBack = this.#wayBack(volume, home);
+    if (group !== undefined && volumeRecords.homes.isMovedAway({ home, group })) {
+      return `${place} after a move, and return with ${wayBack}`;
     }
-    return `${place}, and return ${isDown ? `after ${home.node} is back` : this.#returnText(volume, home)}`;
+    return `${place}, and return ${isDown ? `after ${home.node} is back` : returnText(group, wayBack)}`;
   }
 
   #wayBack(volume: string, { application, node }: Home): string {
@@ -106,17 +121,16 @@ export class AppHomes {
       ? `"hypercore checkout ${application} FOLDER" as root on ${node}`
       : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
   }
+}
 
-  #returnText(volume: string, home: Home): string {
-    const { awaited, returnsAtMs, failure } = home.groups.find(({ volumes }) => volumes.includes(volume)) ??
-      {};
-    const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
-    const time = minutes > 0
-      ? `in about ${minutes} min, or at once with ${this.#wayBack(volume, home)}`
-      : returnsAtMs
-      ? "now"
-      : "by themselves";
-    return (awaited ? `after ${awaited}` : time) +
-      (failure ? `; the last attempt has failed: ${failure}` : "");
-  }
+function returnText(group: HomeGroup | undefined, wayBack: string): string {
+  const { awaited, returnsAtMs, failure } = group ?? {};
+  const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
+  const time = minutes > 0
+    ? `in about ${minutes} min, or at once with ${wayBack}`
+    : returnsAtMs
+    ? "now"
+    : "automatically";
+  return (awaited ? `after ${awaited}` : time) +
+    (failure ? `; the last attempt has failed: ${failure}` : "");
 }

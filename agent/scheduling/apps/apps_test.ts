@@ -144,7 +144,7 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   const changes = new AppChanges(fake<AppChangesOptions>({
     store: { names, record: () => undefined },
     locks: { take: granted },
-
+    volumeRecords: {},
     workloadSecrets: { check: () => Promise.resolve() },
   }));
   const deploy = changes.deploy(application([{ name: "web", template }]));
@@ -165,6 +165,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
     folders: { uses: () => [] },
     volumeRecords: {
+      homes: { assigned() {}, async assign() {} },
       declaredBy: () => [],
       holders: () => [],
       registers: (name) => registers.filter((each) => name === undefined || each.name === name),

@@ -95,6 +95,8 @@ export class LeftVolumes {
   #followedHome({ template }: Service, application: string) {
     const named = namedNode(template!);
     if (named === undefined) return undefined;
+    const assigned = this.options.volumeRecords.homes.assigned(application);
+    if (template!.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
     const own = this.options.store.folders(application).home;
     if (own?.node === named && pinnedFolders(template!).length > 0) return { ...own, application };
     return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>

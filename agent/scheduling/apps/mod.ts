@@ -405,7 +405,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
         ...all("nested", "template dependsOn declaredBackup"),
-        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes declaredCopies"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
+        ...all("free", "declaredCopies declaredReplicas"),
         ...all("free", "excludedFolders"),
       }),
       // Only `checkout` reads a project, and does not trust it.

@@ -25,6 +25,7 @@ import { withoutVolumes } from "../placement/volume_nodes.ts";
 import { refusal, specOf } from "./check_application.ts";
 import { type CoveredProject, failoverProblem, needsOfNode } from "./core/covered_failover.ts";
 import {
+  atSources,
   planAtSources,
   planRollingRoom,
   type Predecessor,
@@ -55,7 +56,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** See `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** By service name, the name of the node on which its new volumes should be. */
+  /** By service name, the name of the node on which it should start. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if a mirrored, covered project is deployed. */
   covered?: CoveredProject;
@@ -152,8 +153,10 @@ export class Preflight {
       const plan = planAtSources(replicas, { ...cluster, sourceNodes: subject.sourceNodes }) ??
         planRollingRoom(replicas, cluster);
       if ("plannedNodes" in plan) {
+        const target = { application, rooms, nameOf, nodeId: this.#options.nodeId };
         const near = takeOver &&
-          takeOverNodes(replicas, { application, rooms, nameOf, nodeId: this.#options.nodeId });
+          (takeOverNodes(atSources(replicas, { nameOf, sourceNodes: subject.sourceNodes }), target) ??
+            takeOverNodes(replicas, target));
         const plannedNodes = { ...plan.plannedNodes, ...pinned };
         return { ...plan, plannedNodes, volumeNodes: near ?? plan.volumeNodes, warnings: combined(warned) };
       }

@@ -40,11 +40,14 @@ import type { DataGuard, Guarded } from "./origins/mod.ts";
 import { nameOf } from "./origins/present_data.ts";
 import { ProjectGuard } from "./home/project_guard.ts";
 import { jobName } from "../../spec/replica_name.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { withHomeTies } from "./home/staying_services.ts";
 
 export interface ServiceJobsOptions extends AppFoldersOptions {
   nodeId: string;
   nodeName: string;
   store: AppStore;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   locks: Pick<AppLocks, "take">;
   dataGuard: Pick<DataGuard, "check">;
   core: Pick<ClusterCore, "replicas" | "list">;
@@ -105,7 +108,8 @@ export class ServiceJobs {
     });
     await store.addContents(name, keyed.contents);
     const id = newId();
-    const [mirrored] = withCopies([service], {
+    const tied = withHomeTies([service], this.#options.volumeRecords.homes.assigned(name));
+    const [mirrored] = withCopies(tied, {
       copies: revision.copies ?? 0,
       earlier: [],
       volumesOf: () => undefined,

@@ -55,6 +55,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
     ttlSeconds: "free",
     ...all("free", "dryRun node constraints spread onePerNode labels"),
+    ...all("refused", "homeTie"),
     ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports internal"),
     policyJson({ policyJson }) {
       const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);

@@ -26,6 +26,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { HOW_TO_UNTIE, tieText } from "../../spec/home/home_text.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
@@ -515,6 +516,7 @@ function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedIns
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
+  if (sourceRequest?.homeTie) return `${tieText(sourceRequest.homeTie)}; ${HOW_TO_UNTIE}`;
   const written = sourceRequest?.replica ? dataPaths(sourceRequest) : [];
   if (written.length > 0) {
     return `its data in ${written.join(", ")} is unprotected, and only on node "${nodeName}"; ` +

@@ -1,49 +1,49 @@
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import type { HomeRecords } from "../../storage/volumes/home_records.ts";
-import type { Mover, MoveStep } from "./mover.ts";
-import { returnsTo } from "./replica_failback.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { type GroupLookup, HomeGroups, isInGroup } from "./core/home_groups.ts";
+import type { Mover } from "./mover.ts";
 
 export interface ExplicitMovesOptions {
   view: Pick<ClusterView, "find">;
-  homes: Pick<HomeRecords, "groupWith" | "isMovedAway" | "setMovedAway">;
+  apps: GroupLookup;
+  volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
 }
 
-/** Returns `hypercore move`: a move after which a workload with data does not return to its home by itself, until it has been there again. */
-export function explicitMove(
-  mover: Pick<Mover, "move">,
-  { view, homes }: ExplicitMovesOptions,
-): Mover["move"] {
+/** Returns `hypercore move`: a move after which a workload does not return to its home by itself, until it has been there again. */
+export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesOptions): Mover["move"] {
+  const { homes } = context.volumeRecords;
   return async function* (idOrName, options) {
-    const { sourceRequest } = view.find(idOrName).workload;
-    const found = homes.groupWith(requestedVolumes(sourceRequest ?? { mounts: [] }));
-    if (found === undefined) {
-      return yield* announcingReturn(mover.move(idOrName, options), returnsTo(sourceRequest));
-    }
-    const { home, group: { volumes } } = found;
-    let isAway = volumes.some((volume) => homes.isMovedAway(volume, home));
+    const found = groupOf(idOrName, context);
+    if (found === undefined) return yield* mover.move(idOrName, options);
+    const { home, group } = found;
+    const detail = group.isCovered
+      ? `its folders on ${home.node} fail until it is moved back`
+      : `it stays away from its home ${home.node} until it is moved back` +
+        (group.volumes.length === 0 ? " or replaced" : "");
+    let isAway = homes.isMovedAway(found);
     // First, or the home would count the departure as its failure.
-    if (![home.node, home.nodeId].includes(options.to)) await homes.setMovedAway(volumes, true);
+    if (![home.node, home.nodeId].includes(options.to)) await homes.setMovedAway(found, true);
     try {
       for await (const step of mover.move(idOrName, options)) {
         if (step.step === "moved") isAway = step.node !== home.node;
-        const detail = `its folders on ${home.node} fail until it is moved back`;
         yield step.step === "moved" && isAway ? { ...step, detail } : step;
       }
     } finally {
-      await homes.setMovedAway(volumes, isAway);
+      await homes.setMovedAway(found, isAway);
     }
   };
 }
 
-/** Tells at the end of a move that the replica will return to the node named `home`, if it has one. */
-async function* announcingReturn(
-  steps: AsyncIterable<MoveStep>,
-  home: string | undefined,
-): AsyncGenerator<MoveStep> {
-  const detail =
-    `it returns to its files on ${home}, unless that is cordoned or the service has a placement constraint`;
-  for await (const step of steps) {
-    yield step.step === "moved" && home !== undefined && step.node !== home ? { ...step, detail } : step;
-  }
+/** Does not rely on the home's record of its groups, which lags behind a deployment. */
+function groupOf(idOrName: string, { view, apps, volumeRecords }: ExplicitMovesOptions) {
+  const { homes } = volumeRecords;
+  const request = view.find(idOrName).workload.sourceRequest;
+  if (request === undefined) return undefined;
+  const owner = homes.ofVolumes(requestedVolumes(request)) ?? request.replica;
+  const home = owner && homes.nodeOf(owner.application);
+  if (home === undefined || home.isLost) return undefined;
+  const groups = new HomeGroups(apps, volumeRecords.holders().map(({ name }) => name));
+  const group = groups.of(home, Date.now()).find((each) => isInGroup(request, each));
+  return group && { home, group };
 }

@@ -1,5 +1,4 @@
-import { create } from "@bufbuild/protobuf";
-import { type HomeGroup, HomeGroupSchema, HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import { type HomeGroup, HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -7,28 +6,39 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isOfGroup, type ServiceGroup } from "../../spec/service_groups.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
-import type { Home } from "../../storage/volumes/home_records.ts";
+import type { GroupOfHome, Home } from "../../storage/volumes/home_records.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import { afterFailedMove, awaitedBy, observed, waitMs, type Whereabouts } from "./core/failback.ts";
 import { type IdleTakeoverOptions, takeIdleVolumes } from "./idle_takeovers.ts";
+import { type GroupLookup, HomeGroups } from "./core/home_groups.ts";
+import { changeOf, type HomeServiceOptions } from "./home_service.ts";
+import { MOVES_AT_ONCE } from "./mover.ts";
 
-/** Interval at which the home looks for its volumes, milliseconds. */
+/** Interval at which the home looks for its groups, milliseconds. */
 const POLL_MS = 1_000;
 /** Maximum length of the reason for a failed move in the home's record. */
 const MAX_REASON_LENGTH = 512;
 
-export interface FailbackOptions extends IdleTakeoverOptions {
+export interface FailbackOptions
+  extends IdleTakeoverOptions, Pick<HomeServiceOptions, "locks" | "mover" | "note"> {
   /** The wait after a first failure, milliseconds. */
   afterMs: number;
   core: Pick<ClusterCore, "reads" | "replicas" | "unreachable">;
   local: Pick<LocalNode, "isCordoned">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  apps: { groupWith(application: string, volume: string): ServiceGroup | undefined };
+  apps: GroupLookup & HomeServiceOptions["apps"];
   log: Log;
+}
+
+/** The parts of a group that are on other nodes. */
+interface Away {
+  volumes: readonly Register[];
+  replicas: readonly ListedInstance[];
 }
 
 /** The return of a group for which nothing but time is awaited. */
@@ -44,8 +54,8 @@ interface Return {
 }
 
 /**
- * Brings back the volumes whose home this node is: the driver of `core/failback.ts`. The home decides, because it knows best for how long
- * it has been well; a new agent begins the wait anew. The holder does the move, in home_service.ts.
+ * Brings back the replicas and volumes whose home this node is: the driver of `core/failback.ts`. The home decides, because it knows best for how long
+ * it has been well; a new agent begins the wait anew. Volumes are sent by their holder, in home_service.ts.
  */
 export class Failback implements AsyncDisposable {
   readonly #options: FailbackOptions;
@@ -85,16 +95,27 @@ export class Failback implements AsyncDisposable {
   }
 
   async #reviewAll(): Promise<void> {
-    const { nodeId, volumeRecords, volumeRecords: { homes } } = this.#options;
-    const own = homes.all().filter((home) => home.nodeId === nodeId);
+    const { nodeId, core, apps, volumeRecords, volumeRecords: { homes } } = this.#options;
+    const all = homes.nodes();
+    await homes.forgetGroups(all);
+    const own = all.filter((home) => home.nodeId === nodeId);
     const keys = new Set<string>();
     const registers = own.length === 0 ? [] : volumeRecords.registers().filter(({ holder }) => holder !== "");
+    const present = new HomeGroups(apps, registers.map(({ name }) => name));
+    const elsewhere = Map.groupBy(registers.filter(({ holder }) => holder !== nodeId), ({ name }) => name);
     for (const home of own) {
+      const replicas = Map.groupBy(
+        core.replicas(home.application).filter((each) => each.nodeId !== nodeId && !hasEnded(each.workload)),
+        ({ workload }) => workload.sourceRequest!.replica!.slotId,
+      );
       const groups: HomeGroup[] = [];
-      for (const before of this.#groupsOf(home, registers)) {
-        const group = this.#review(before, { home, registers });
+      for (const before of present.of(home, Date.now())) {
+        const group = this.#review({ home, group: before }, {
+          volumes: before.volumes.flatMap((name) => elsewhere.get(name) ?? []),
+          replicas: before.slotIds.flatMap((id) => replicas.get(id) ?? []),
+        });
         // For example after the failure of the node to which an operator had moved it.
-        if (before.isAway && !group.isAway) await homes.setMovedAway(group.volumes, false);
+        if (before.isAway && !group.isAway) await homes.setMovedAway({ home, group }, false);
         groups.push(group);
         keys.add(keyOf(group, home));
       }
@@ -103,31 +124,11 @@ export class Failback implements AsyncDisposable {
     for (const [key, { move }] of this.#returns) if (!keys.has(key) && !move) this.#returns.delete(key);
   }
 
-  /** Returns the groups with covered folders. Volumes that no service has any more stay in their last group, as the next `up` needs. */
-  #groupsOf(home: Home, registers: readonly Register[]): HomeGroup[] {
-    const groups: HomeGroup[] = [];
-    const names = registers.map(({ name }) => name);
-    for (const { volume } of home.folders) {
-      const hasIt = ({ volumes }: HomeGroup) => volumes.includes(volume);
-      if (groups.some(hasIt) || !names.includes(volume)) continue;
-      const known = home.groups.find(hasIt) ?? create(HomeGroupSchema);
-      const present = this.#options.apps.groupWith(home.application, volume);
-      const others = names.filter((name) =>
-        present ? isOfGroup(name, present) : known.volumes.includes(name)
-      );
-      groups.push({ ...known, volumes: [...new Set([volume, ...others.sort()])] });
-    }
-    return groups;
-  }
-
   /** Returns the present state of a group, and begins its move if that is due. */
-  #review(before: HomeGroup, { home, registers }: { home: Home; registers: readonly Register[] }): HomeGroup {
+  #review({ home, group: before }: GroupOfHome, away: Away): HomeGroup {
     const key = keyOf(before, home);
     const { failed, move } = this.#returns.get(key) ?? {};
-    const away = registers.filter(({ name, holder }) =>
-      before.volumes.includes(name) && holder !== home.nodeId
-    );
-    const seen = this.#whereabouts(away, home);
+    const seen = this.#whereabouts({ home, group: before }, away);
     const group = observed(failed ?? before, seen, Date.now());
     if (move !== undefined) return group;
     const awaited = seen.isHome ? "" : awaitedBy(group, seen);
@@ -139,8 +140,11 @@ export class Failback implements AsyncDisposable {
       atMs: Date.now() + ms,
       awaited: "",
     });
-    if (performance.now() >= planned.dueMs) {
-      planned.move = this.#fetch(away[0]).then(
+    if (performance.now() >= planned.dueMs && this.#movesInProgress() < MOVES_AT_ONCE) {
+      const fetched = away.volumes.length > 0
+        ? this.#fetchVolumes(away.volumes[0])
+        : this.#fetchReplica({ home, group }, away.replicas.find(canReturn)!);
+      planned.move = fetched.then(
         (awaited) => {
           planned.awaited = awaited;
           if (awaited === "") this.#returns.delete(key);
@@ -152,21 +156,35 @@ export class Failback implements AsyncDisposable {
     return { ...group, awaited: planned.awaited, returnsAtMs: planned.atMs };
   }
 
-  #whereabouts(away: readonly Register[], home: Home): Whereabouts {
+  #movesInProgress(): number {
+    return this.#returns.values().filter(({ move }) => move !== undefined).toArray().length;
+  }
+
+  #whereabouts({ home, group }: GroupOfHome, { volumes, replicas }: Away): Whereabouts {
     const { nodeId, core, local, volumeRecords: { homes } } = this.#options;
+    const unreachable = core.unreachable(volumes.map(({ holder }) => holder));
     return {
-      isHome: away.length === 0,
-      isMovedAway: away.some(({ name }) => homes.isMovedAway(name, home)),
+      isHome: (group.volumes.length > 0 ? volumes : replicas).length === 0,
+      isMovedAway: homes.isMovedAway({ home, group }),
       isCordoned: local.isCordoned,
-      isWell:
-        core.reads.conditions(nodeId).length + core.unreachable(away.map(({ holder }) => holder)).length ===
-          0,
-      isInSync: away.filter(isMirrored).every((each) => isInSyncOn(each, nodeId)),
+      isWell: core.reads.conditions(nodeId).length + unreachable.length === 0,
+      isInSync: volumes.filter(isMirrored).every((each) => isInSyncOn(each, nodeId)),
+      isIdle: !group.isCovered && !replicas.some(canReturn),
     };
   }
 
+  /** Moves a replica without volumes here. Returns what that has to wait for; empty once it has moved. */
+  async #fetchReplica({ home, group }: GroupOfHome, { workload }: ListedInstance): Promise<string> {
+    const { mover, note } = this.#options;
+    const awaited = await changeOf(home.application, this.#options);
+    if (awaited !== undefined) return awaited;
+    note(`replica "${group.name}" moves to node "${home.node}", the home of "${home.application}"`);
+    await Array.fromAsync(mover.move(workload.id, { to: home.nodeId, signal: this.#closing.signal }));
+    return "";
+  }
+
   /** Has the holder move a volume's group here. Returns `SendHomeResponse.awaited`. */
-  async #fetch({ name: volume, holder }: Register): Promise<string> {
+  async #fetchVolumes({ name: volume, holder }: Register): Promise<string> {
     const { network, recordSync } = this.#options;
     const { signal } = this.#closing;
     const { awaited } = await network.client(HomeService, holder).sendHome({ volume }, {
@@ -179,6 +197,11 @@ export class Failback implements AsyncDisposable {
 }
 
 /** A new request of root ends the wait. */
-function keyOf({ volumes: [first] }: HomeGroup, { askedAtMs }: Home): string {
-  return `${first} ${askedAtMs}`;
+function keyOf({ name }: HomeGroup, { application, askedAtMs }: Home): string {
+  return `${application} ${name} ${askedAtMs}`;
+}
+
+/** A move starts the replica anew, which the restart policy "no" rules out. */
+function canReturn({ isLive, workload: { status, sourceRequest } }: ListedInstance): boolean {
+  return isLive && ["running", "sleeping"].includes(status) && sourceRequest!.restart !== "no";
 }

@@ -46,7 +46,7 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
       for (const { id } of usersOf(names, options).filter(isStoppedReplica)) await manager.stop(id);
       const [user] = usersOf(names, options);
       if (user === undefined) await sendUnused(names, { ...options, to, signal });
-      else await Array.fromAsync(mover.move(user.id, { to, signal }));
+      else await Array.fromAsync(mover.move(user.id, { to, signal, needsHealthySet: !group!.isCovered }));
       return {};
     },
     async sendUnused({ volumes, to }, { signal }) {

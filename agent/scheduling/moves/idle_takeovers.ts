@@ -22,7 +22,7 @@ export interface IdleTakeoverOptions {
  * them. Throws like `Takeovers.failOver`.
  */
 export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: AbortSignal): Promise<void> {
-  const due = options.volumeRecords.homes.all().flatMap((home) =>
+  const due = options.volumeRecords.homes.nodes().flatMap((home) =>
     home.groups.filter(({ volumes, arrivedAtMs }) =>
       arrivedAtMs === 0 && successorOf(volumes, { ...options, home }) === options.nodeId
     )

@@ -16,17 +16,15 @@ import type { Adopters } from "../placement/local_node.ts";
 import type { Placement } from "../placement/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import type { HomeRecords } from "../../storage/volumes/home_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
-import { explicitMove } from "./explicit_moves.ts";
+import { explicitMove, type ExplicitMovesOptions } from "./explicit_moves.ts";
 import { Failback, type FailbackOptions } from "./failback.ts";
 import { handOver } from "./hand_over.ts";
 import { homeService, type HomeServiceOptions } from "./home_service.ts";
 import { Mover } from "./mover.ts";
-import { ReplicaFailback, type ReplicaFailbackOptions } from "./replica_failback.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
 import { transferService } from "./transfer_service.ts";
@@ -96,8 +94,8 @@ export interface MovesOptions {
   network: PeerNetwork;
   manager: WorkloadManager;
   placement: Placement;
-  apps: ServiceGroups & Adopters;
-  homes: HomeRecords;
+  apps: ExplicitMovesOptions["apps"] & Adopters;
+  volumeRecords: ExplicitMovesOptions["volumeRecords"];
   otherMembers: SetMovesOptions["otherMembers"];
   takeovers: StrandedWorkloadsOptions["takeovers"];
   log: Log;
@@ -115,7 +113,8 @@ export interface Moves extends Feature {
 
 /** Opens moves, drains and the hand-over. */
 export function openMoves(
-  { identity, cluster, network, manager, placement, apps, homes, otherMembers, takeovers, log }: MovesOptions,
+  { identity, cluster, network, manager, placement, apps, volumeRecords, otherMembers, takeovers, log }:
+    MovesOptions,
 ): Moves {
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
@@ -151,25 +150,19 @@ export function openMoves(
     [Symbol.asyncDispose]: () => stranded[Symbol.asyncDispose](),
     operations,
     mover,
-    explicitMove: explicitMove(mover, { view, homes }),
+    explicitMove: explicitMove(mover, { view, apps, volumeRecords }),
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),
   };
 }
 
 /** Brings volumes and replicas back whose home this node is, and sends others to theirs. */
 export function openFailback(
-  options: FailbackOptions & ReplicaFailbackOptions & HomeServiceOptions,
+  options: FailbackOptions & HomeServiceOptions,
 ): Feature {
   const failback = new Failback(options);
-  const replicas = new ReplicaFailback(options);
   return {
-    start() {
-      failback.start();
-      replicas.start();
-    },
-    async [Symbol.asyncDispose]() {
-      await Promise.all([failback[Symbol.asyncDispose](), replicas[Symbol.asyncDispose]()]);
-    },
+    start: () => failback.start(),
+    [Symbol.asyncDispose]: () => failback[Symbol.asyncDispose](),
     peerApis: [peerApi(HomeService, { methods: homeService(options) })],
   };
 }

@@ -136,7 +136,7 @@ export class Mover {
   async *#awaitSet(id: string, { from, signal }: MoveOptions & { from?: string }): AsyncGenerator<MoveStep> {
     const workload = this.#cluster.find(id);
     const awaited = this.#sets.unhealthy(workload);
-    if (awaited === undefined || workload.nodeId !== from) return;
+    if (awaited === undefined || (from !== undefined && workload.nodeId !== from)) return;
     yield { id, step: "waiting", detail: `${awaited} is not healthy` };
     const name = await this.#sets.awaitOthers(workload, signal);
     if (name === undefined) return;

@@ -14,6 +14,7 @@ import { allocatedMib, claimedBytes, memorySpecOf, reservedMilliCpus } from "../
 import { isVm } from "../../spec/vm.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
+import { tieText } from "../../spec/home/home_text.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -327,6 +328,7 @@ export class OfferRanking {
     if (request.node !== "" && !isCalled(candidate, request.node)) {
       return `the workload is restricted to node "${request.node}"`;
     }
+    if (request.homeTie && request.homeTie.node !== candidate.name) return tieText(request.homeTie);
     if (exclusion !== undefined) return exclusion.reason;
     if (request.ttlSeconds > 0 && isForeign(candidate)) return "it would ignore the time to live";
     const judgement = policy?.judge(request, candidate, undefined);

@@ -27,7 +27,6 @@ import type { Records } from "../../cluster/records/records.ts";
 import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { pinnedFolders, pinnedHome } from "../../spec/folders.ts";
-import { preferredHome } from "../../spec/home/home_paths.ts";
 import { checkPinnedImage } from "../../spec/host_privileges.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
@@ -75,7 +74,7 @@ export interface PlacerOptions {
   records: Pick<Records, "get" | "list">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
-  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "preferred">;
+  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "atHome" | "withCopies">;
   apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "lock" | "add">;
   /** Throws if a new workload mounts a volume that a deployment has not finished filling. */
@@ -142,6 +141,7 @@ export class Placer {
     const { uniqueness, images, imageRecords, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
+    if (given.homeTie !== undefined) throw invalid("home_tie", "", "only applications have a home");
     if (given.job?.application) {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }
@@ -208,7 +208,8 @@ export class Placer {
     request: VmSpawnRequest,
     options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId" | "dataFrom">,
   ): Promise<Eligibility> {
-    const { nodes, reason } = await this.#candidates(request, options);
+    // A home may have room for each replica, but not for all.
+    const { nodes, reason } = await this.#candidates(request, { ...options, ignoresHome: true });
     const round = await this.#round(request, { ...options, nodes });
     return {
       request: (options.dataFrom ?? options.lostNodeId) === undefined
@@ -243,8 +244,15 @@ export class Placer {
       joinedWorkload(request) === undefined;
     using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
     using counts = isFree ? this.#counts.begin() : undefined;
-    const { nodes, reason } = await this.#candidates(request, options);
-    const round = await this.#round(request, { ...options, nodes, spread, counts, isSure: true });
+    return await this.#placeOnCandidates(request, { ...options, spread, counts, folderLock });
+  }
+
+  async #placeOnCandidates(
+    request: VmSpawnRequest,
+    options: PlaceOptions & Pick<RoundOptions, "spread" | "counts"> & { folderLock?: AsyncDisposable },
+  ): Promise<Placed> {
+    const { nodes, reason, hasOthers } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes, isSure: true });
     const { companionRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
     const room = new GroupRoom(round, {
@@ -254,10 +262,17 @@ export class Placer {
       signal,
     });
     try {
-      return await this.#tryNodes(round, { ...options, room, folderLock });
+      return await this.#tryNodes(round, { ...options, room });
     } catch (error) {
       options.signal?.throwIfAborted();
-      throw withReason(error, reason);
+      const isOnce = request.job !== undefined || options.folderLock !== undefined;
+      if (!hasOthers || isOnce || (isFinal(error) && !lacksImage(error))) throw withReason(error, reason);
+      // A home that makes offers but starts nothing must not keep a service down.
+      const exclude = new Set([...options.exclude ?? [], ...nodes.map(({ id }) => id)]);
+      return await this.#placeOnCandidates(request, { ...options, exclude }).catch(() => {
+        options.signal?.throwIfAborted();
+        throw error;
+      });
     }
   }
 
@@ -300,11 +315,14 @@ export class Placer {
     }
   }
 
-  /** Returns the nodes on which a workload finds its data. `reason` says why its pinned folders allow only one. */
+  /**
+   * Returns the nodes on which a workload finds its data. `reason` says why its pinned folders allow only one. `hasOthers` is set if
+   * these are only the preferred ones.
+   */
   async #candidates(
     request: VmSpawnRequest,
-    options: RoundOptions,
-  ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
+    options: RoundOptions & { ignoresHome?: boolean },
+  ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string; hasOthers?: boolean }> {
     const { core, apps, volumes, folders } = this.#options;
     const candidates = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
     const others = options.isFollowing
@@ -320,13 +338,14 @@ export class Placer {
       : undefined;
     const reason = choice?.reason;
     const allowed = await this.#withSources(request, { ...options, nodes: choice?.allowed ?? all });
-    const tiers = choice
-      ? [choice.preferred]
-      : volumes.preferred(request, all, { isMove: options.dataFrom !== undefined });
+    const tiers = [
+      choice?.preferred ?? [],
+      options.ignoresHome ? [] : volumes.atHome(request, all),
+      ...options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
+    ];
     // The first service of a group decides where the others can run.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
-    const homeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean) ??
-      preferredHome(request);
+    const homeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
     const home = allowed.filter(({ name }) => name === homeName);
     const preferred = [home, ...tiers].map((tier) => tier.filter((node) => allowed.includes(node))).filter((
       tier,
@@ -336,7 +355,9 @@ export class Placer {
     }
     for (const nodes of preferred) {
       const probe = await this.#round(request, { ...options, nodes });
-      if (await probe.next().then(() => true, () => false)) return { nodes };
+      if (await probe.next().then(() => true, () => false)) {
+        return { nodes, hasOthers: nodes.length < allowed.length };
+      }
     }
     return { nodes: allowed };
   }
@@ -427,6 +448,10 @@ export class Placer {
 function withReason(error: unknown, reason: string | undefined): unknown {
   if (reason === undefined || !(error instanceof RuntimeError) || isFinal(error)) return error;
   return new RuntimeError(error.code, `${error.message}; ${reason}`, { cause: error });
+}
+
+function lacksImage(error: unknown): boolean {
+  return error instanceof RuntimeError && NO_IMAGE.includes(error.code);
 }
 
 function isFinal(error: unknown): boolean {

@@ -62,7 +62,7 @@ function scene(heard: number, answer = OFFER, offer?: { workloads: number }) {
     apps: { groupOf: () => ({ services: [] }) },
     volumes: {
       withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates,
-      preferred: () => [],
+      atHome: () => [],
     },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
     random: seededRandom(1),

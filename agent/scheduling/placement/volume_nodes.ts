@@ -8,6 +8,8 @@ import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mir
 import type { Register } from "../../storage/volumes/core/register.ts";
 import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { Home } from "../../storage/volumes/home_records.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 
 export interface VolumeNodesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
@@ -89,15 +91,19 @@ export class VolumeNodes {
     );
   }
 
-  /** Returns the candidates to try first, in tiers. A home leads, unless a move would have to wait for its copy. */
-  preferred<N extends { id: string }>(
-    request: VmSpawnRequest,
-    candidates: readonly N[],
-    { isMove }: { isMove: boolean },
-  ): N[][] {
-    const found = this.#options.volumeRecords.homes.groupWith(requestedVolumes(request));
-    const home = found ? inSyncWith(having(candidates, [found.home]), this.#mirrored(request)) : [];
-    return [home, ...isMove ? this.withCopies(request, candidates) : []];
+  /** Returns the candidate that is the workload's home; none if a move would have to wait for its copy there. */
+  atHome<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[] {
+    const home = this.#homeOf(request);
+    return home ? inSyncWith(having(candidates, [home]), this.#mirrored(request)) : [];
+  }
+
+  #homeOf(request: VmSpawnRequest): Home | undefined {
+    const { homes } = this.#options.volumeRecords;
+    const application = owningApplication(request);
+    const home = application ? homes.nodeOf(application) : undefined;
+    const stays = home &&
+      (request.replica === undefined || Object.hasOwn(home.replicas, request.replica.service));
+    return stays ? home : homes.groupWith(requestedVolumes(request))?.home;
   }
 
   #mirrored(request: VmSpawnRequest): Register[] {

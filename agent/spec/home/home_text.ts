@@ -1,3 +1,4 @@
+import type { HomeTie } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppHome, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 
 /** Returns what `apps` and `check` say about a covered folder: where its files are, and its original. */
@@ -27,3 +28,12 @@ export function lateChangesText(
 export function originalText({ path, original }: { path: string; original?: string }): string[] {
   return original ? [`the original of ${path} from before the move stays at ${original}`] : [];
 }
+
+/** Says why a workload cannot leave its home. */
+export function tieText({ node, reason }: HomeTie): string {
+  return `it stays on ${node}, because ${reason}`;
+}
+
+/** The ways out of a tie to a home, for messages. */
+export const HOW_TO_UNTIE =
+  "remove that from the Compose file, or choose the nodes that provide the same with deploy.placement.constraints";

@@ -1,8 +1,20 @@
-import { create, equals, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
+  create,
+  type DescMessage,
+  equals,
+  fromBinary,
+  type MessageInitShape,
+  type MessageShape,
+  toBinary,
+} from "@bufbuild/protobuf";
+import {
+  FailbackRecordSchema,
+  type HomeFolder,
   type HomeFolderSchema,
   type HomeGroup,
   HomeGroupSchema,
+  type HomeNode,
+  HomeNodeSchema,
   type HomeRecord,
   HomeRecordSchema,
 } from "../../../proto/gen/hypercore/v1/home_pb.ts";
@@ -11,15 +23,28 @@ import { DENIED_PREFIX, type StoredRecord } from "../../cluster/records/core/rec
 import type { Records } from "../../cluster/records/records.ts";
 
 const PREFIX = "home/";
-/** The record `moved-away/VOLUME` names the home from which an operator has moved that volume. */
+const ASSIGNED_PREFIX = "app-home/";
+const FAILBACK_PREFIX = "failback/";
+/** The record `moved-away/APP/GROUP` names the home from which an operator has moved that group. */
 const MOVED_PREFIX = "moved-away/";
 
-/** A node on which root has covered folders of an application. */
-export interface Home extends HomeRecord {
+/** The node on which an application runs while that is well. */
+export interface Home extends Pick<HomeNode, "node" | "nodeId" | "askedAtMs" | "replicas"> {
   application: string;
-  nodeId: string;
   /** Whether the node is no member any more. */
   isLost: boolean;
+  /** Those that root has covered there. */
+  folders: HomeFolder[];
+  groups: HomeGroup[];
+}
+
+/** A node's record of the folders of an application that root has covered on it. */
+export type CoveringNode = HomeRecord & Pick<Home, "application" | "nodeId" | "isLost">;
+
+/** A group, and where it returns to. */
+export interface GroupOfHome {
+  home: Home;
+  group: HomeGroup;
 }
 
 /** What root has agreed to on this node. A new `askedAtMs` makes it the home, unless root has asked later on another node. */
@@ -34,24 +59,57 @@ export interface HomeRecordsOptions {
   records: Pick<Records, "get" | "list" | "read" | "put" | "remove">;
 }
 
-/** The homes of applications. Each node writes only its own records, so a former home that returns overwrites nothing. */
+/** The homes of applications. Each node writes only its own records of folders and groups, so a former home that returns overwrites nothing. */
 export class HomeRecords {
   readonly #options: HomeRecordsOptions;
-  readonly #decoded = new WeakMap<StoredRecord, HomeRecord | undefined>();
+  readonly #decoded = new WeakMap<StoredRecord, unknown>();
   readonly #writing = new Semaphore(1);
 
   constructor(options: HomeRecordsOptions) {
     this.#options = options;
   }
 
-  /** Returns the home of an application, also a lost one; undefined if it has no covered folder. */
-  of(application: string): Home | undefined {
+  /** Returns the home of an application, also a lost one; undefined if it has none. */
+  nodeOf(application: string): Home | undefined {
+    return this.#homeOf(application, this.of(application));
+  }
+
+  /** Returns the homes of all applications, also lost ones. */
+  nodes(): Home[] {
+    const covering = new Map(this.all().map((each) => [each.application, each]));
+    const assigned = this.#options.records.list(ASSIGNED_PREFIX)
+      .map(({ key }) => key.slice(ASSIGNED_PREFIX.length));
+    return [...new Set([...covering.keys(), ...assigned])]
+      .flatMap((application) => this.#homeOf(application, covering.get(application)) ?? []);
+  }
+
+  /** Returns the ids of the nodes that are the home of some application, without lost ones. */
+  nodeIds(): Set<string> {
+    return new Set(this.nodes().filter(({ isLost }) => !isLost).map(({ nodeId }) => nodeId));
+  }
+
+  /** Returns what {@linkcode assign} has stored. */
+  assigned(application: string): HomeNode | undefined {
+    return this.#decode(this.#options.records.get(ASSIGNED_PREFIX + application), HomeNodeSchema);
+  }
+
+  /** Stores or removes the home that a change of an application has chosen. The caller holds the application's lock. */
+  async assign(application: string, home: HomeNode | undefined): Promise<void> {
+    const { records } = this.#options;
+    const before = this.assigned(application);
+    if (before && home ? equals(HomeNodeSchema, before, home) : before === home) return;
+    const key = ASSIGNED_PREFIX + application;
+    await (home === undefined ? records.remove(key) : records.put(key, toBinary(HomeNodeSchema, home)));
+  }
+
+  /** Returns the node with the covered folders of an application, also a lost one; undefined if it has none. */
+  of(application: string): CoveringNode | undefined {
     const [best] = this.#ranked(`${application}@`);
     return best?.folders.length > 0 ? best : undefined;
   }
 
-  /** Returns the homes of all applications, also lost ones. */
-  all(): Home[] {
+  /** Like {@linkcode of}, for all applications. */
+  all(): CoveringNode[] {
     return Array.from(
       Map.groupBy(this.#ranked(), ({ application }) => application).values(),
       ([best]) => best,
@@ -60,25 +118,28 @@ export class HomeRecords {
   }
 
   /** Returns the members that still have failing mounts of an application whose home they no longer are. */
-  former(): Home[] {
+  former(): CoveringNode[] {
     return this.#ranked().filter(({ application, nodeId, folders, isLost }) =>
       !isLost && folders.length > 0 && this.of(application)?.nodeId !== nodeId
     );
   }
 
   /** Returns the member on which a folder of one of these volumes is covered; undefined if there is none. */
-  ofVolumes(names: readonly string[]): Home | undefined {
+  ofVolumes(names: readonly string[]): CoveringNode | undefined {
     return this.all().find((home) =>
       !home.isLost && home.folders.some(({ volume }) => names.includes(volume))
     );
   }
 
-  /** Like {@linkcode ofVolumes}, also for the volumes that move together with one that is covered. */
-  groupWith(names: readonly string[]): { home: Home; group: HomeGroup } | undefined {
-    return this.all().filter(({ isLost }) => !isLost).flatMap((home) =>
-      home.groups.map((group) => ({ home, group }))
-    )
-      .find(({ group }) => group.volumes.some((name) => names.includes(name)));
+  /** Returns the group with one of these volumes; undefined if there is none, or if its home is lost. */
+  groupWith(names: readonly string[]): GroupOfHome | undefined {
+    const hasOne = ({ volumes }: HomeGroup) => volumes.some((name) => names.includes(name));
+    for (const record of this.#options.records.list(FAILBACK_PREFIX)) {
+      if (!this.#decode(record, FailbackRecordSchema)?.groups.some(hasOne)) continue;
+      const home = this.nodeOf(record.key.slice(FAILBACK_PREFIX.length).split("@")[0]);
+      const group = home?.groups.find(hasOne);
+      if (home?.isLost === false && group !== undefined) return { home, group };
+    }
   }
 
   /** Returns the applications for which this node has a record. */
@@ -92,13 +153,10 @@ export class HomeRecords {
   publish(application: string, claim: HomeClaim): Promise<void> {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
-      if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank, groups: own.groups };
+      if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
       // A clock that was far ahead must not keep its node the home for good.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
-      const groups = (this.of(application)?.groups ?? []).map(({ volumes }) =>
-        create(HomeGroupSchema, { volumes })
-      );
-      return { ...asked, groups, rank: Math.max(claim.askedAtMs, ...future) };
+      return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
     });
   }
 
@@ -108,33 +166,83 @@ export class HomeRecords {
       if (own === undefined || !others.some(({ rank, folders }) => rank < own.rank && folders.length > 0)) {
         return;
       }
-      return { ...own, folders: [], groups: [] };
+      return { ...own, folders: [] };
     });
   }
 
   /** Stores the state of an application's return to this node. */
-  setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
-    return this.#change(application, (own) => own?.askedAtMs === askedAtMs ? { ...own, groups } : own);
+  async setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
+    const { nodeId, records } = this.#options;
+    const key = `${FAILBACK_PREFIX}${application}@${nodeId}`;
+    const before = this.#decode(records.get(key), FailbackRecordSchema);
+    const value = create(FailbackRecordSchema, { askedAtMs, groups });
+    if (before !== undefined && equals(FailbackRecordSchema, before, value)) return;
+    await records.put(key, toBinary(FailbackRecordSchema, value));
   }
 
-  /** Reports whether an operator has moved a volume away from its home since root last asked for that home. */
-  isMovedAway(volume: string, home: Home): boolean {
-    return this.#options.records.get(MOVED_PREFIX + volume)?.value?.toHex() === markOf(home).toHex();
-  }
-
-  /** Sets {@linkcode isMovedAway} for those of these volumes that have a home. */
-  async setMovedAway(volumes: readonly string[], isMoved: boolean): Promise<void> {
-    const { records } = this.#options;
-    for (const volume of volumes) {
-      const home = this.ofVolumes([volume]);
-      if (home !== undefined && isMoved) await records.put(MOVED_PREFIX + volume, markOf(home));
-      else await records.remove(MOVED_PREFIX + volume);
+  /** Removes what this node has stored for the applications that have no home any more, with the marks of explicit moves. */
+  async forgetGroups(homes: readonly Home[]): Promise<void> {
+    const { nodeId, records } = this.#options;
+    const housed = new Set(homes.map(({ application }) => application));
+    for (const { key } of records.list(FAILBACK_PREFIX)) {
+      const [application, writer] = key.slice(FAILBACK_PREFIX.length).split("@");
+      if (writer !== nodeId || housed.has(application)) continue;
+      for (const mark of records.list(`${MOVED_PREFIX}${application}/`)) await records.remove(mark.key);
+      await records.remove(key);
     }
+  }
+
+  /** Reports whether an operator has moved a group away from its home since root last asked for that home. */
+  isMovedAway(moved: GroupOfHome): boolean {
+    return this.#options.records.get(markKey(moved))?.value?.toHex() === markOf(moved.home).toHex();
+  }
+
+  /** Sets {@linkcode isMovedAway}. */
+  async setMovedAway(moved: GroupOfHome, isMoved: boolean): Promise<void> {
+    const { records } = this.#options;
+    await (isMoved ? records.put(markKey(moved), markOf(moved.home)) : records.remove(markKey(moved)));
+  }
+
+  #homeOf(application: string, covering: CoveringNode | undefined): Home | undefined {
+    const assigned = this.assigned(application);
+    const found = covering ?? assigned;
+    return found && {
+      application,
+      node: found.node,
+      nodeId: found.nodeId,
+      askedAtMs: found.askedAtMs,
+      isLost: this.#options.records.get(DENIED_PREFIX + found.nodeId) !== undefined,
+      replicas: assigned?.replicas ?? {},
+      folders: covering?.folders ?? [],
+      groups: this.#groupsOf(application, found),
+    };
+  }
+
+  /** A new home learns from the former one which volumes belong to a covered folder. The application may no longer tell. */
+  #groupsOf(application: string, { nodeId, askedAtMs }: Pick<Home, "nodeId" | "askedAtMs">): HomeGroup[] {
+    const { records } = this.#options;
+    const prefix = `${FAILBACK_PREFIX}${application}@`;
+    const own = this.#decode(records.get(prefix + nodeId), FailbackRecordSchema);
+    if (own?.askedAtMs === askedAtMs) return own.groups;
+    const [latest] = records.list(prefix).flatMap((record) =>
+      this.#decode(record, FailbackRecordSchema) ?? []
+    )
+      .sort((a, b) => b.askedAtMs - a.askedAtMs);
+    return (latest?.groups ?? []).filter(({ isCovered }) => isCovered)
+      .map(({ name, volumes }) => create(HomeGroupSchema, { name, volumes, isCovered: true }));
+  }
+
+  #decode<S extends DescMessage>(record: StoredRecord | undefined, schema: S): MessageShape<S> | undefined {
+    if (record === undefined) return undefined;
+    if (!this.#decoded.has(record)) {
+      this.#decoded.set(record, this.#options.records.read(record, (bytes) => fromBinary(schema, bytes)));
+    }
+    return this.#decoded.get(record) as MessageShape<S> | undefined;
   }
 
   async #change(
     application: string,
-    next: (own: HomeRecord | undefined, others: Home[]) => HomeRecord | undefined,
+    next: (own: HomeRecord | undefined, others: CoveringNode[]) => HomeRecord | undefined,
   ): Promise<void> {
     using _turn = await this.#writing.acquire();
     const { nodeId, records } = this.#options;
@@ -148,18 +256,19 @@ export class HomeRecords {
   }
 
   /** Returns the records whose names begin with `prefix`, the highest rank first. */
-  #ranked(prefix = ""): Home[] {
+  #ranked(prefix = ""): CoveringNode[] {
     const { records } = this.#options;
     return records.list(PREFIX + prefix).flatMap((record) => {
-      if (!this.#decoded.has(record)) {
-        this.#decoded.set(record, records.read(record, (bytes) => fromBinary(HomeRecordSchema, bytes)));
-      }
-      const value = this.#decoded.get(record);
+      const value = this.#decode(record, HomeRecordSchema);
       const [application, nodeId] = record.key.slice(PREFIX.length).split("@");
       const isLost = records.get(DENIED_PREFIX + nodeId) !== undefined;
       return value === undefined ? [] : { ...value, application, nodeId, isLost };
     }).sort((a, b) => b.rank - a.rank);
   }
+}
+
+function markKey({ home, group }: GroupOfHome): string {
+  return `${MOVED_PREFIX}${home.application}/${group.name}`;
 }
 
 function markOf({ nodeId, askedAtMs }: Home): Uint8Array {

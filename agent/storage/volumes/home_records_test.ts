@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { HomeGroupSchema } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { HomeRecords } from "./home_records.ts";
@@ -49,8 +51,9 @@ Deno.test("a lost home is still named, but holds on to no volume", async () => {
 Deno.test("a new request of root ends the effect of an explicit move", async () => {
   const { a, b, ask } = await twoNodes();
   await ask(a, 1);
-  await b.setMovedAway([VOLUME], true);
-  assert(a.isMovedAway(VOLUME, a.of("blog")!));
+  const moved = () => ({ home: a.nodeOf("blog")!, group: create(HomeGroupSchema, { name: VOLUME }) });
+  await b.setMovedAway(moved(), true);
+  assert(a.isMovedAway(moved()));
   await ask(a, 2);
-  assert(!a.isMovedAway(VOLUME, a.of("blog")!));
+  assert(!a.isMovedAway(moved()));
 });

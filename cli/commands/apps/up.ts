@@ -23,7 +23,8 @@ export async function projectForUp(
   }
   const services = application.services.map((service) => {
     const replicas = counts.get(service.name);
-    return replicas === undefined ? service : { ...service, replicas, isDisabled: replicas === 0 };
+    if (replicas === undefined) return service;
+    return { ...service, replicas, declaredReplicas: service.replicas, isDisabled: replicas === 0 };
   });
   const merge = create(MergeSchema, {
     inactiveServices: [...inactiveServices],

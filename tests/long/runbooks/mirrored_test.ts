@@ -40,10 +40,6 @@ Deno.test("runbooks end as with Docker Compose in mirrored projects", async (t) 
       const isLive = async () => (await runScript("cat compose.yaml", projectAt(name))).code === 0;
       await until(`${name} is back`, isLive, 3 * DEADLINE_MS);
     }
-    // A project without paths has no home, and returns only when it is moved, as the refusal of `run -v` advises.
-    if (RUNBOOKS.some(({ name }) => name === "run-with-folder")) {
-      await site.agents[0].ok("move", "run-with-folder/db", "--to", "n1");
-    }
     await untilAllRun((name) => name === "n1");
   });
   for (const runbook of RUNBOOKS) {

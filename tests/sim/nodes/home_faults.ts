@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { HomeNodeSchema } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { REPLACE_MS } from "../../../agent/storage/mirrors/repairs.ts";
 import { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
 import { TEST_CONFIG } from "../../cluster/nodes.ts";
@@ -16,7 +18,7 @@ const [MOVE_MS, FAILOVER_MS] = [10_000, 25_000];
 // These machines have no mounts, so a story publishes the home. No agent may withdraw it for lack of root's consent.
 HomeRecords.prototype.published = () => [];
 
-/** Faults of the machine on which the database's folder is covered. */
+/** Faults of a home: the machine on which the database's folder is covered, or on which a project has moved in. */
 export const OF_HOMES = {
   "the home fails, and gets the database back": {
     maxWaitMs: FAILOVER_MS,
@@ -24,8 +26,75 @@ export const OF_HOMES = {
     keepsUnsynced: true,
     async story(world, { holder }) {
       await makeHome(world, holder);
+      await moveIn(world, holder);
       await failOver(world, holder);
+      assert.notEqual(siteHost(world).name, holder.name);
       await returnsAfter(world, { home: holder, waitMs: failbackMs });
+      assert.equal(siteHost(world).name, holder.name);
+    },
+  },
+  "a home without covered folders fails twice": {
+    maxWaitMs: FAILOVER_MS,
+    maxStarts: 4,
+    keepsUnsynced: true,
+    async story(world, { holder }) {
+      await assignHome(world, holder, { application: "shop", replicas: { db: 1 } });
+      await moveIn(world, holder);
+      for (const waitMs of [failbackMs, 2 * failbackMs]) {
+        await failOver(world, holder);
+        await staysAway(world, { home: holder, waitMs });
+        assert.notEqual(siteHost(world).name, holder.name);
+        await untilHome(world, holder);
+        assert.equal(siteHost(world).name, holder.name);
+      }
+    },
+  },
+  "a web server's home makes offers, but starts nothing": {
+    maxWaitMs: NO_WAIT_MS,
+    maxStarts: 0,
+    async story(world, { third: home }) {
+      await moveIn(world, home);
+      const serves = () => world.machines.some(({ containers }) => containers.runs("web"));
+      const watch = setInterval(() => assert(serves(), "no web server is left"), 100);
+      home.containers.failsStarts = true;
+      await deploySite(world, home, { image: "web:2" });
+      const host = siteHost(world);
+      const { starts } = host.containers;
+      home.containers.failedStarts = 0;
+      await world.pass(3.5 * failbackMs);
+      assert.deepEqual([home.containers.failedStarts, host.containers.starts], [2, starts]);
+      assert.match(
+        (await host.run("check site")).out,
+        /web.1 returns to its home .* lacks one of its sysctls/,
+      );
+      home.containers.failsStarts = false;
+      await world.pass(4 * failbackMs);
+      assert.equal(siteHost(world).name, home.name);
+      clearInterval(watch);
+    },
+  },
+  "a web server is moved away from its home": {
+    maxWaitMs: NO_WAIT_MS,
+    maxStarts: 0,
+    async story(world, { mirror, third: home }) {
+      await moveIn(world, home);
+      assert(await world.operate(home, `move site/web --to ${mirror.name}`), "the move fails");
+      await world.pass(failbackMs + 30_000);
+      assert.equal(siteHost(world).name, mirror.name);
+      const [, advice] = /"hypercore (move .*?)"/.exec((await mirror.run("check site")).out)!;
+      assert(await world.operate(mirror, advice), "the advised move fails");
+      assert.equal(siteHost(world).name, home.name);
+    },
+  },
+  "the home of a web server that uses host-gateway fails": {
+    maxWaitMs: FAILOVER_MS,
+    async story(world, { mirror, third: home }) {
+      await moveIn(world, home, { extra_hosts: ["host:host-gateway"] });
+      await failOver(world, home);
+      assert(!world.machines.some(({ containers }) => containers.runs("web")), "it runs on another machine");
+      await world.until("it runs again", () => home.containers.runs("web"));
+      await world.pass(FAILOVER_MS);
+      assert.match((await mirror.run("check site")).out, /stays on n\d, because it uses host-gateway/);
     },
   },
   "the home fails twice": {
@@ -142,9 +211,48 @@ async function publishHome(world: World, machine: Machine): Promise<void> {
   await machine.withHomes((homes) =>
     homes.publish("shop", { node: machine.name, askedAtMs: Date.now(), folders })
   );
-  world.afterRound = async () => {
+  afterRound(world, async () => {
     for (const each of world.machines) await each.withHomes((homes) => homes.withdraw("shop"));
-  };
+  });
+}
+
+/** Does what a move from Docker does, for the time of the round. */
+async function assignHome(
+  world: World,
+  machine: Machine,
+  { application, replicas }: { application: string; replicas?: Record<string, number> },
+): Promise<void> {
+  const { name: node, nodeId } = machine;
+  const home = create(HomeNodeSchema, { node, nodeId, askedAtMs: Date.now(), isMovedIn: true, replicas });
+  await machine.withHomes((homes) => homes.assign(application, home));
+  afterRound(world, () => machine.withHomes((homes) => homes.assign(application, undefined)));
+}
+
+/** Starts a web server without data that has this home. `keys` are those of Compose. */
+async function moveIn(world: World, home: Machine, keys = {}): Promise<void> {
+  await assignHome(world, home, { application: "site" });
+  await deploySite(world, home, keys);
+  assert.equal(siteHost(world).name, home.name);
+  afterRound(world, async () => assert(await world.operate(home, "down site"), "the site stays"));
+}
+
+async function deploySite(world: World, machine: Machine, keys: object): Promise<void> {
+  const web = { image: "web:1", restart: "always", ...keys };
+  machine.disk.put("/site.yaml", JSON.stringify({ name: "site", services: { web } }));
+  assert(await world.operate(machine, "deploy -f site.yaml --yes"), "the site does not start");
+  await world.pass(MOVE_MS);
+}
+
+/** Returns the only machine on which the web server runs. */
+function siteHost({ machines }: World): Machine {
+  const hosts = machines.filter(({ containers }) => containers.runs("web"));
+  assert.equal(hosts.length, 1);
+  return hosts[0];
+}
+
+function afterRound(world: World, undo: () => Promise<void>): void {
+  const earlier = world.afterRound;
+  world.afterRound = () => undo().then(earlier);
 }
 
 async function failOver(world: World, machine: Machine): Promise<void> {

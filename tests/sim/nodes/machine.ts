@@ -136,6 +136,10 @@ export class Machine extends Host {
     };
   }
 
+  get nodeId(): string {
+    return this.#identity.nodeId;
+  }
+
   /** Makes its agent believe that a witness has blamed the holder of its copies. */
   suspect(holder: Machine): void {
     record(this.name, `* the agent suspects ${holder.name}`);

@@ -31,6 +31,7 @@ import {
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../support/fake.ts";
 import type { Sample } from "./samples.ts";
+import { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
 
 /** A record file in memory, to which an append costs only its own size. */
 export class PieceDisk implements RecordDisk {
@@ -107,7 +108,12 @@ export class StoreMember {
       core,
       view: { liveNodes: () => [] },
       folders: { uses: () => [] },
-      volumeRecords: { declaredBy: () => [], holders: () => [], registers: () => [] },
+      volumeRecords: {
+        homes: new HomeRecords({ nodeId, records }),
+        declaredBy: () => [],
+        holders: () => [],
+        registers: () => [],
+      },
       dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
       defaultCopies: () => 1,
       appVolumes: { of: () => () => [], used: () => [] },

@@ -29,11 +29,13 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
   ...[
     "alert",
     "app-folders",
+    "app-home",
     "app-hostnames",
     "webhook/problem",
     "certificate-order",
     "certificate-request",
     "eviction",
+    "failback",
     "home",
     "left",
     "moved-away",

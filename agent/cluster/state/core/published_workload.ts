@@ -92,6 +92,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     exceedsDefaults: source.exceedsDefaults,
     memoryReservationBytes: source.memoryReservationBytes,
     networkMode: source.networkMode,
+    homeTie: source.homeTie,
     ttlSeconds: source.ttlSeconds,
     expiresAtMs: source.expiresAtMs,
     hostname: source.hostname,

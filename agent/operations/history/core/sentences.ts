@@ -113,6 +113,7 @@ const OBSTACLES: Partial<Record<Outcome, string>> = {
   "pinned-folder": "its data is in a folder there",
   "no-mirror": "its data is there and has no mirror",
   "global-service": "each node has its own replica",
+  "home-tie": "it depends on that machine",
   "named-node": "it is bound to that node",
   "restart-no": `its restart policy is "no"`,
   "agent-stopped": "the node was stopped on purpose",

@@ -32,6 +32,7 @@ import {
 } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 import { type ImageVersion, mountedImages } from "../../../spec/mounted_images.ts";
+import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
 /**
  * What becomes of a workload when a node dies, from the best to the worst:
@@ -421,6 +422,8 @@ function ownObstacle(
       return { reason: "its agent is stopped", remedy: "start the agent" };
     case "global-service":
       return { reason: "its service is global", remedy: "give the service a number of replicas" };
+    case "home-tie":
+      return { reason: tieText(request.homeTie!), remedy: HOW_TO_UNTIE };
     case "named-node":
       return onlyOn(failover.node);
     case "restart-no":

@@ -1,6 +1,6 @@
 import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { homeFolderText } from "../../../spec/home/home_text.ts";
-import type { Home } from "../../../storage/volumes/home_records.ts";
+import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
 import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
@@ -16,7 +16,7 @@ export function homeFindings(application: string, home: AppHome | undefined): Fi
 }
 
 /** Returns the warning about the failing mounts that a former home keeps. */
-export function formerHomeFinding({ application, node, folders }: Home): Finding {
+export function formerHomeFinding({ application, node, folders }: CoveringNode): Finding {
   return {
     status: "warning",
     topic: "folder",
@@ -27,4 +27,9 @@ export function formerHomeFinding({ application, node, folders }: Home): Finding
     remedy: `as root on ${node}, "hypercore checkout ${application} FOLDER" takes the project back, and ` +
       `"hypercore volume remove ${folders[0].path}" releases that path and deletes no data`,
   };
+}
+
+/** Returns the finding about replicas that are away from their home. They can serve elsewhere, so it is no warning. */
+export function absenceFinding(application: string, text: string): Finding {
+  return { status: "ok", topic: "home", subject: application, text, remedy: "" };
 }

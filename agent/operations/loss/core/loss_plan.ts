@@ -360,6 +360,7 @@ function obstacleOf({ request, isComplete, folderOwner }: WorkloadInfo): string 
     return `it mounts a folder of ${folderOwner}; ${again} once that has a new home`;
   }
   if (folder !== undefined) return `its folder ${folder} is gone; ${howToLeave(request)}`;
+  if (request.homeTie !== undefined) return `${request.homeTie.reason}; ${again} at its new home`;
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
   if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;

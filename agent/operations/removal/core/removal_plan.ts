@@ -18,6 +18,7 @@ import {
   type WorkloadInfo,
 } from "../../loss/core/snapshot.ts";
 import { adviseEndOfHome, adviseNodeLost } from "../../../spec/advice.ts";
+import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
 /** Smallest cluster that has a majority after a failure. */
 const FAILOVER_NODES = 3;
@@ -215,6 +216,7 @@ function tieOf(
   if (folder !== undefined) {
     return { reason: `its data is in the folder ${folder} of ${self.name}`, remedy: howToLeave(request) };
   }
+  if (request.homeTie !== undefined) return { reason: tieText(request.homeTie), remedy: HOW_TO_UNTIE };
   if (stoppedMember !== undefined) {
     return {
       reason: `${stoppedMember}, another member of its stateful set, is stopped`,

@@ -105,9 +105,10 @@ function settingsOf(service: Service): Record<string, string> {
   };
   const settings: Record<string, string> = {
     replicas: String(replicaCount(service)),
+    ...service.template!.homeTie && { tied_to: service.template!.homeTie.node },
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
-    if (!["name", "replicas", "is_disabled", "declared_backup", "declared_copies"].includes(name)) {
+    if (!["name", "replicas", "is_disabled", "home_tie"].includes(name) && !name.startsWith("declared_")) {
       settings[name] = textOf(value);
     }
   }

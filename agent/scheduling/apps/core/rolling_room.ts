@@ -64,26 +64,32 @@ export function planRollingRoom(
 }
 
 /**
- * Like {@linkcode planRollingRoom}, but keeps services on the nodes whose folders are about to be copied into their volumes: a copy to
- * another node would keep them stopped for longer. `sourceNodes` has node names by service name. Undefined if that is not possible.
+ * Like {@linkcode planRollingRoom}, but keeps services at their home, and on the nodes whose folders are about to be copied into their
+ * volumes. `sourceNodes` has node names by service name. Undefined if that is not possible.
  */
 export function planAtSources(
   replicas: readonly Successor[],
   { sourceNodes, ...cluster }: Cluster & { sourceNodes?: ReadonlyMap<string, string> },
 ): RollingRoomPlan | undefined {
   if (!sourceNodes?.size) return undefined;
-  const near = replicas.map((replica) => {
-    const nodeIds = replica.nodeIds.filter((id) =>
-      cluster.nameOf(id) === sourceNodes.get(replica.service.name)
-    );
-    return nodeIds.length > 0 ? { ...replica, nodeIds } : replica;
-  });
+  const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingRoom(near, cluster);
   if ("problem" in plan) return undefined;
   // A volume that begins empty does not exist yet, so nothing else leads its replica there.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
   return plan;
+}
+
+/** Restricts each replica to the node that `sourceNodes` has for its service, if that would admit it. */
+export function atSources(
+  replicas: readonly Successor[],
+  { nameOf, sourceNodes }: Pick<Cluster, "nameOf"> & { sourceNodes?: ReadonlyMap<string, string> },
+): Successor[] {
+  return replicas.map((replica) => {
+    const nodeIds = replica.nodeIds.filter((id) => nameOf(id) === sourceNodes?.get(replica.service.name));
+    return nodeIds.length > 0 ? { ...replica, nodeIds } : replica;
+  });
 }
 
 /** Gives each replica of a rolled service the room of one that has stopped before it, and packs what it needs beyond that. */

@@ -1,5 +1,5 @@
 /**
- * When a group of volumes returns to the home of its application. See docs/explanations/failover.md.
+ * When a group of replicas and volumes returns to the home of its application. See docs/explanations/failover.md.
  *
  * @module
  */
@@ -21,6 +21,8 @@ export interface Whereabouts {
   isWell: boolean;
   /** Whether the home has copies in sync of those volumes that are mirrored. */
   isInSync: boolean;
+  /** Whether it has neither a covered folder nor a replica that a move may restart. */
+  isIdle: boolean;
 }
 
 /** Returns what the home remembers of a group after it has seen this. `nowMs` is in milliseconds since the epoch. */
@@ -40,6 +42,7 @@ export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: Whereabouts): string
   if (seen.isMovedAway) return "it is moved back";
   if (seen.isCordoned) return "the home is no longer cordoned";
   if (!seen.isWell) return "both nodes are well";
+  if (seen.isIdle) return "it runs, with a restart policy";
   // The move to a new home makes its copies, or says why it cannot.
   if (!seen.isInSync && arrivedAtMs > 0) return "the home's copy is in sync";
 }

@@ -15,6 +15,7 @@ const FIRST_MS = 300_000;
 const AWAY: Whereabouts = {
   isHome: false,
   isMovedAway: false,
+  isIdle: false,
   isCordoned: false,
   isWell: true,
   isInSync: true,
@@ -47,7 +48,9 @@ Deno.test("the wait begins only at a home that is wanted, well and in sync", () 
   const group = after(HOME, AWAY);
   assert.equal(awaitedBy(group, AWAY), undefined);
   for (
-    const obstacle of [{ isMovedAway: true }, { isCordoned: true }, { isWell: false }, { isInSync: false }]
+    const obstacle of [{ isMovedAway: true }, { isCordoned: true }, { isWell: false }, { isInSync: false }, {
+      isIdle: true,
+    }]
   ) {
     assert(awaitedBy(group, { ...AWAY, ...obstacle }), Object.keys(obstacle)[0]);
   }

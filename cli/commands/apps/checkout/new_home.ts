@@ -57,7 +57,8 @@ export async function planNewHome(
     path: sharedVolumePath(volume, checkout),
     isShared: true,
   }));
-  if (folders?.home === undefined && !folders?.volumes.length && shared.length === 0) return undefined;
+  const hasHome = known.hasHome || folders?.home !== undefined;
+  if (!hasHome && !folders?.volumes.length && shared.length === 0) return undefined;
   const refusal = (path: string, reason: string) =>
     new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
   const root = new RootAccess(options.dataDir, application);

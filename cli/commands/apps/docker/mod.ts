@@ -20,6 +20,7 @@ import { pulledDigests } from "./images.ts";
 import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type JointMove, survey } from "./survey.ts";
+import { isOnNode } from "../mounts/root.ts";
 
 /** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
@@ -56,6 +57,7 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
     hostnames: hostnamesOf(plan),
     imageDigests: pulledDigests(plan.images),
     ports: isLocalApi(deployment) ? [plan.project, ...joint.others].flatMap(portsOf) : [],
+    isLocal: isOnNode(deployment),
     opensWith: joint.opensWith,
   });
   const move = { ...plan, takeOver };

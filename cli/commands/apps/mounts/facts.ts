@@ -1,7 +1,7 @@
 /** Gathers the input of decide.ts from the project and from this machine. Changes nothing. */
 
 import { lstatSync } from "node:fs";
-import { commonFolder, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import { commonFolder, hasPlacement, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
 import { entryFor } from "../../../../agent/spec/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
@@ -78,7 +78,7 @@ function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
   // What is only read in a folder of `node allow` may be provided on several nodes.
   if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
   if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
-  return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service));
+  return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service.template!));
 }
 
 function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMount["nodes"] {
@@ -86,12 +86,7 @@ function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMou
   if (named !== undefined) return [node, nodeId].includes(named) ? "any" : "other";
   if (service.isGlobal) return "each";
   if (service.replicas > 1 && service.template!.onePerNode) return "other";
-  return service.replicas > 1 || hasPlacement(service) ? "several" : "any";
-}
-
-/** The key `platform` becomes a constraint too, but asks for no other node. */
-function hasPlacement({ template }: Service): boolean {
-  return template!.constraints.some((text) => !text.startsWith("node.arch="));
+  return service.replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
 }
 
 /** `mounts` are those of one path. */

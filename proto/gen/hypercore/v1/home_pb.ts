@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJjCgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEhAKCG9yaWdpbmFsGAQgASgJEg8KB3Byb2JsZW0YBSABKAkSFAoMbGF0ZV9jaGFuZ2VzGAYgAygJIo8BCglIb21lR3JvdXASDwoHdm9sdW1lcxgBIAMoCRIVCg1hcnJpdmVkX2F0X21zGAIgASgBEg8KB2lzX2F3YXkYAyABKAgSEAoIZmFpbHVyZXMYBCABKA0SFQoNcmV0dXJuc19hdF9tcxgFIAEoARIPCgdhd2FpdGVkGAYgASgJEg8KB2ZhaWx1cmUYByABKAkiaQoHQXBwSG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDwoHaXNfbG9zdBgDIAEoCBIuCgdmb2xkZXJzGAQgAygLMh0uaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXJTdGF0ZSJcCg9Ib21lRm9sZGVyU3RhdGUSKAoGZm9sZGVyGAEgASgLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISDgoGaG9sZGVyGAIgASgJEg8KB2Fic2VuY2UYAyABKAkifgoMU2hhcmVkVm9sdW1lEhMKC2FwcGxpY2F0aW9uGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAMgASgJEgwKBHBhdGgYBCABKAkSDwoHaXNfdXNlZBgFIAEoCBITCgtpc19vdXRkYXRlZBgGIAEoCCJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyqQEKC0hvbWVTZXJ2aWNlEkkKCFNlbmRIb21lEh0uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVxdWVzdBoeLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlc3BvbnNlEk8KClNlbmRVbnVzZWQSHy5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJImgKCkhvbWVSZWNvcmQSDAoEbm9kZRgBIAEoCRITCgthc2tlZF9hdF9tcxgCIAEoARIMCgRyYW5rGAMgASgBEikKB2ZvbGRlcnMYBCADKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlciK8AQoISG9tZU5vZGUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhMKC2Fza2VkX2F0X21zGAMgASgBEhMKC2lzX21vdmVkX2luGAQgASgIEjYKCHJlcGxpY2FzGAUgAygLMiQuaHlwZXJjb3JlLnYxLkhvbWVOb2RlLlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIk4KDkZhaWxiYWNrUmVjb3JkEhMKC2Fza2VkX2F0X21zGAEgASgBEicKBmdyb3VwcxgCIAMoCzIXLmh5cGVyY29yZS52MS5Ib21lR3JvdXAiYwoKSG9tZUZvbGRlchIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghvcmlnaW5hbBgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhQKDGxhdGVfY2hhbmdlcxgGIAMoCSLDAQoJSG9tZUdyb3VwEgwKBG5hbWUYCCABKAkSEgoKaXNfY292ZXJlZBgJIAEoCBIQCghzbG90X2lkcxgKIAMoCRIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKpAQoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.SendUnusedRequest
@@ -118,11 +118,6 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
    * @generated from field: repeated hypercore.v1.HomeFolder folders = 4;
    */
   folders: HomeFolder[];
-
-  /**
-   * @generated from field: repeated hypercore.v1.HomeGroup groups = 5;
-   */
-  groups: HomeGroup[];
 };
 
 /**
@@ -131,6 +126,77 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
  */
 export const HomeRecordSchema: GenMessage<HomeRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 4);
+
+/**
+ * Record "app-home/APP", which changes of the application write. A node with its covered folders takes precedence over this one.
+ *
+ * @generated from message hypercore.v1.HomeNode
+ */
+export type HomeNode = Message<"hypercore.v1.HomeNode"> & {
+  /**
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string node_id = 2;
+   */
+  nodeId: string;
+
+  /**
+   * When that node became the home; milliseconds since the epoch.
+   *
+   * @generated from field: double asked_at_ms = 3;
+   */
+  askedAtMs: number;
+
+  /**
+   * Whether the application has come from Docker.
+   *
+   * @generated from field: bool is_moved_in = 4;
+   */
+  isMovedIn: boolean;
+
+  /**
+   * The services that stay there, with their numbers of replicas.
+   *
+   * @generated from field: map<string, uint32> replicas = 5;
+   */
+  replicas: { [key: string]: number };
+};
+
+/**
+ * Describes the message hypercore.v1.HomeNode.
+ * Use `create(HomeNodeSchema)` to create a new message.
+ */
+export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 5);
+
+/**
+ * Record "failback/APP@NODE-ID". Only that node writes it, while it is the home.
+ *
+ * @generated from message hypercore.v1.FailbackRecord
+ */
+export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
+  /**
+   * That of the home for which it counts.
+   *
+   * @generated from field: double asked_at_ms = 1;
+   */
+  askedAtMs: number;
+
+  /**
+   * @generated from field: repeated hypercore.v1.HomeGroup groups = 2;
+   */
+  groups: HomeGroup[];
+};
+
+/**
+ * Describes the message hypercore.v1.FailbackRecord.
+ * Use `create(FailbackRecordSchema)` to create a new message.
+ */
+export const FailbackRecordSchema: GenMessage<FailbackRecord> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 6);
 
 /**
  * A folder of a node at which a part of a volume is mounted.
@@ -178,23 +244,40 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  * Use `create(HomeFolderSchema)` to create a new message.
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 5);
+  messageDesc(file_hypercore_v1_home, 7);
 
 /**
- * Volumes that return to their home together. Times are milliseconds since the epoch.
+ * Replicas and volumes that return to their home together. Times are milliseconds since the epoch.
  *
  * @generated from message hypercore.v1.HomeGroup
  */
 export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   /**
-   * The first has a covered folder.
+   * The volume of its covered folder, or else a replica, as "SERVICE.SLOT".
    *
+   * @generated from field: string name = 8;
+   */
+  name: string;
+
+  /**
+   * Whether it has a covered folder. It then returns also without a running replica.
+   *
+   * @generated from field: bool is_covered = 9;
+   */
+  isCovered: boolean;
+
+  /**
+   * @generated from field: repeated string slot_ids = 10;
+   */
+  slotIds: string[];
+
+  /**
    * @generated from field: repeated string volumes = 1;
    */
   volumes: string[];
 
   /**
-   * When they last came to the home; zero if they have not been there since root asked.
+   * When they last came to the home; zero if a covered folder has not been there since root asked.
    *
    * @generated from field: double arrived_at_ms = 2;
    */
@@ -239,7 +322,7 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
  * Use `create(HomeGroupSchema)` to create a new message.
  */
 export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 6);
+  messageDesc(file_hypercore_v1_home, 8);
 
 /**
  * Where the files of an application's covered folders are.
@@ -275,7 +358,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 7);
+  messageDesc(file_hypercore_v1_home, 9);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -306,7 +389,7 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 8);
+  messageDesc(file_hypercore_v1_home, 10);
 
 /**
  * A volume of another application that several projects have mounted in Docker.
@@ -356,7 +439,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
  * Use `create(SharedVolumeSchema)` to create a new message.
  */
 export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 9);
+  messageDesc(file_hypercore_v1_home, 11);
 
 /**
  * A folder that another application has covered.
@@ -392,7 +475,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 10);
+  messageDesc(file_hypercore_v1_home, 12);
 
 /**
  * Members only. Implemented in agent/scheduling/moves/home_service.ts.

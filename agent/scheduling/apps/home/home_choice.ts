@@ -1,0 +1,62 @@
+/** Decides which node is the home of an application. See docs/explanations/failover.md. */
+
+import { create } from "@bufbuild/protobuf";
+import type {
+  AppFolders,
+  Application,
+  Service,
+  TakeOver,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type HomeNode, HomeNodeSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { replicaCount } from "../core/releases.ts";
+import { stayingServices } from "./staying_services.ts";
+
+/** A change of an application on the node `nodeId`, whose name is `node`. */
+export interface HomeChange extends Pick<HomeNode, "node" | "nodeId"> {
+  /** Absent unless the change is a deployment. */
+  deployed?: Pick<Application, "home">;
+  takeOver?: Pick<TakeOver, "isLocal">;
+  /** Whether the application does not exist yet. */
+  isNew: boolean;
+  /** Whether root now changes over to `--no-in-place`. */
+  leavesPlace: boolean;
+  /** Its record and its services after the change. */
+  folders: Pick<AppFolders, "home" | "volumes" | "rootMounts">;
+  services: readonly Service[];
+  /** Reports whether another node has a replica or a volume of a service. */
+  isElsewhere(service: Service): boolean;
+  /** Milliseconds since the epoch. */
+  nowMs: number;
+}
+
+/** Returns the home of an application after a change; undefined if it has none. */
+export function homeAfter(before: HomeNode | undefined, change: HomeChange): HomeNode | undefined {
+  const kept = change.leavesPlace ? undefined : before;
+  const chosen = settlesHere(kept, change) ? homeAt(kept, change) : kept;
+  if (chosen === undefined) return undefined;
+  const home = { ...chosen, isMovedIn: chosen.isMovedIn || change.takeOver?.isLocal === true };
+  const counts = stayingServices(change.services, home).map((each) => [each.name, replicaCount(each)]);
+  if (counts.length === 0 && !home.isMovedIn) return undefined;
+  return { ...home, replicas: Object.fromEntries(counts) };
+}
+
+/** Returns a home on this node in place of `before`. */
+export function homeAt(
+  before: HomeNode | undefined,
+  { node, nodeId, nowMs }: Pick<HomeChange, "node" | "nodeId" | "nowMs">,
+): HomeNode {
+  const askedAtMs = before?.nodeId === nodeId ? before.askedAtMs : nowMs;
+  return { ...before ?? create(HomeNodeSchema), node, nodeId, askedAtMs };
+}
+
+/** Running `up` on another node does not take the services or their data there, unless they get its paths. */
+function settlesHere(before: HomeNode | undefined, change: HomeChange): boolean {
+  const { node, deployed, takeOver, isNew, folders, services } = change;
+  if (takeOver?.isLocal) return true;
+  if (deployed?.home === undefined) return false;
+  const hasPathsHere = folders.home !== undefined || folders.volumes.some((each) => each.node === node) ||
+    folders.rootMounts.some(({ mount }) => mount!.home === node);
+  if (hasPathsHere) return true;
+  if (before !== undefined && !isNew) return false;
+  return !stayingServices(services, { node, isMovedIn: before?.isMovedIn ?? false }).some(change.isElsewhere);
+}

@@ -1,0 +1,71 @@
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type HomeGroup, HomeGroupSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import type { ServiceGroup, ServiceGroups } from "../../../spec/service_groups.ts";
+import type { Home } from "../../../storage/volumes/home_records.ts";
+
+export interface GroupLookup extends ServiceGroups {
+  groupWith(application: string, volume: string): ServiceGroup | undefined;
+}
+
+/** Finds what returns to a home together. */
+export class HomeGroups {
+  readonly #apps: GroupLookup;
+  readonly #volumes: ReadonlySet<string>;
+  readonly #bySlot: ReadonlyMap<string | undefined, string[]>;
+
+  /** `volumes` are the names of all that exist. */
+  constructor(apps: GroupLookup, volumes: Iterable<string>) {
+    this.#apps = apps;
+    this.#volumes = new Set(volumes);
+    this.#bySlot = Map.groupBy(this.#volumes, slotOfVolume);
+  }
+
+  /** Returns the present groups of a home, with what it remembers of them. `nowMs` is in milliseconds since the epoch. */
+  of(home: Home, nowMs: number): HomeGroup[] {
+    const { application } = home;
+    const groups = this.#covered(home);
+    const grouped = new Set(groups.flatMap(({ slotIds }) => slotIds));
+    for (const service of Object.keys(home.replicas).sort()) {
+      for (let slot = 1; slot <= home.replicas[service]; slot++) {
+        const own = slotId({ application, service, slot });
+        if (grouped.has(own)) continue;
+        const name = `${service}.${slot}`;
+        const present = this.#apps.groupOf({ application, service, slotId: own });
+        // Only covered folders are in a hurry to get to a new home.
+        const known = home.groups.find((each) => each.name === name) ??
+          create(HomeGroupSchema, { name, arrivedAtMs: nowMs });
+        groups.push({ ...known, slotIds: present.slotIds, volumes: this.#volumesOf(present) });
+        for (const id of present.slotIds) grouped.add(id);
+      }
+    }
+    return groups;
+  }
+
+  /** Volumes that no service has any more stay in their last group, as the next `up` needs. */
+  #covered(home: Home): HomeGroup[] {
+    const groups: HomeGroup[] = [];
+    for (const { volume } of home.folders) {
+      const hasIt = ({ volumes, isCovered }: HomeGroup) => isCovered && volumes.includes(volume);
+      if (groups.some(hasIt) || !this.#volumes.has(volume)) continue;
+      const known = home.groups.find(hasIt) ?? create(HomeGroupSchema, { isCovered: true });
+      const present = this.#apps.groupWith(home.application, volume) ?? { ...known, slotIds: [] };
+      const volumes = [...new Set([volume, ...this.#volumesOf(present)])];
+      groups.push({ ...known, name: volume, slotIds: present.slotIds, volumes });
+    }
+    return groups;
+  }
+
+  #volumesOf({ volumes, slotIds }: Pick<ServiceGroup, "volumes" | "slotIds">): string[] {
+    const declared = slotIds.flatMap((id) => this.#bySlot.get(id) ?? []);
+    return [...volumes.filter((name) => this.#volumes.has(name)), ...declared].sort();
+  }
+}
+
+/** Reports whether a workload belongs to a group. */
+export function isInGroup(request: VmSpawnRequest, { slotIds, volumes }: HomeGroup): boolean {
+  return slotIds.includes(request.replica?.slotId ?? "") ||
+    requestedVolumes(request).some((name) => volumes.includes(name));
+}
