@@ -1,5 +1,4 @@
 import { stopProxies } from "../../agent/proxy/process/child.ts";
-import { sleep } from "../../runtime/lib/async.ts";
 import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { until } from "../support/until.ts";
 import { BENCH_IMAGE, machineFacts, startBenchAgent } from "./support/agent.ts";
@@ -8,8 +7,6 @@ import { median } from "./support/stats.ts";
 
 /** Default number of turns of each measurement; overridden by ROUNDS. */
 const ROUNDS = 21;
-/** Time after which an idle agent has returned its free memory, milliseconds. */
-const SETTLE_MS = 40_000;
 const NGINX = `daemon off; master_process off; events {}
 http { access_log off; keepalive_requests 1000000; server { listen 81; return 200 "${"x".repeat(100)}"; } }`;
 
@@ -37,26 +34,19 @@ export async function agentsBench(): Promise<string> {
     const [old, current] = values.map((each) => median(each.slice(1)));
     return `| ${name} | ${old.toFixed(0)} | ${current.toFixed(0)} | ${(current / old).toFixed(2)} |`;
   };
-  await sleep(SETTLE_MS);
   return [
     `${machineFacts()}; medians of up to ${rounds} turns\n\n| | before | now | ÷ before |\n|---|---|---|---|`,
-    await row("idle memory (PSS), MiB", 1, pssMiB),
     await row("requests per second", rounds, requestsPerSecond),
     await row("`deploy` of a changed service, ms", rounds, deployMs),
     await row("start of agent and proxy, ms", Math.ceil(rounds / 3), startMs),
   ].join("\n");
 }
 
-/** Starts an agent with one site. It runs a copy of Deno, so that it shares that memory with no other process of the machine. */
+/** Starts an agent with one site. */
 async function start(bundle: string, stack: AsyncDisposableStack): Promise<Build> {
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  await Deno.copyFile(Deno.execPath(), `${dir}/deno`);
-  const wrapper = ["sh", "-c", 'shift; exec "$0" "$@"', `${dir}/deno`];
   const flags = ["--proxy-workers", "2", "--cluster-base-url", "test"];
-  const agent = stack.use(await startBenchAgent({ bundle, wrapper, flags }));
-  // The first start of a bundle compiles it, which takes more memory.
-  await agent.end("SIGTERM");
-  await agent.run();
+  const agent = stack.use(await startBenchAgent({ bundle, flags }));
   const id = await agent.spawn("--name", "app", "--image", BENCH_IMAGE, "--ports", "80:81");
   // BusyBox's server would be slower than the proxy.
   await Deno.writeTextFile(`${dir}/nginx.conf`, `pid ${dir}/pid; ${NGINX}`);
@@ -71,14 +61,6 @@ async function start(bundle: string, stack: AsyncDisposableStack): Promise<Build
   const request = { port: 80, headers: { host: "app.test" } };
   await until("the site answers", async () => (await agent.request(request)).status === 200);
   return { agent, bundle };
-}
-
-/** Returns the proportional memory of the agent, its proxy, and the process that waits for that. */
-async function pssMiB({ agent }: Build): Promise<number> {
-  const field = (path: string, name: string) =>
-    Number(new RegExp(`^${name}:\\s+(\\d+)`, "m").exec(Deno.readTextFileSync(`/proc/${path}`))![1]);
-  const proxies = (await agent.proxyPids()).flatMap((pid) => [pid, field(`${pid}/status`, "PPid")]);
-  return [agent.pid!, ...proxies].reduce((sum, pid) => sum + field(`${pid}/smaps_rollup`, "Pss"), 0) / 1024;
 }
 
 async function requestsPerSecond({ agent }: Build): Promise<number> {

@@ -23,6 +23,7 @@ import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { densityBench } from "./scale/density.ts";
 import { nodesBench } from "./scale/nodes.ts";
+import { weightBench } from "./scale/weight.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { entryBench } from "./failover/entry.ts";
@@ -38,7 +39,7 @@ import { wakeBench } from "./wake.ts";
 const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
   before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
-  agents: { title: "Requests, deploys and memory, compared with an earlier build", run: agentsBench },
+  agents: { title: "Requests, deploys and starts, compared with an earlier build", run: agentsBench },
   vm: { title: "Start of a microVM", run: vmBench },
   suspend: { title: "Sleep of a microVM", run: vmSleepBench },
   node: { title: "Node", run: nodeBench },
@@ -75,6 +76,7 @@ const BENCHES = {
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },
   volumes: { title: "Idle volumes, simulated", run: volumesBench },
   join: { title: "Joins and idle nodes", run: joinBench },
+  weight: { title: "A small node, compared with an earlier build", run: weightBench },
   density: { title: "A full node, beside Docker", run: densityBench },
   nodes: { title: "Many nodes, beside Swarm", run: nodesBench },
   scale: { title: "Large clusters, simulated", run: () => Promise.resolve(clusterScaleBench()) },

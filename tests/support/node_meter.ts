@@ -27,18 +27,24 @@ export class NodeMeter implements AsyncDisposable {
   readonly namespace = `metered-${crypto.randomUUID().slice(0, 8)}`;
   readonly #containersDir = `/sys/fs/cgroup/${isUnified() ? "" : "cpuacct/"}${this.namespace}`;
   readonly #daemonsDir = `${this.#containersDir}-daemons`;
+  /** The same two for memory, which has its own hierarchy with cgroups v1. */
+  readonly #containersMemoryDir = this.#containersDir.replace("cpuacct", "memory");
+  readonly #daemonsMemoryDir = `${this.#containersMemoryDir}-daemons`;
+  readonly #ownDirs = new Set([this.#daemonsDir, this.#daemonsMemoryDir]);
 
   private constructor(readonly host: TestHost) {}
 
   static create(host: TestHost): NodeMeter {
     const meter = new NodeMeter(host);
-    Deno.mkdirSync(meter.#daemonsDir);
+    for (const dir of meter.#ownDirs) Deno.mkdirSync(dir);
     return meter;
   }
 
   /** Command that must run the node's daemon. */
   get wrapper(): string[] {
-    return ["sh", "-c", 'echo $$ >"$0" && exec "$@"', `${this.#daemonsDir}/cgroup.procs`];
+    return [...this.#ownDirs].flatMap((
+      dir,
+    ) => ["sh", "-c", 'echo $$ >"$0" && exec "$@"', `${dir}/cgroup.procs`]);
   }
 
   usage(): Usage {
@@ -53,9 +59,22 @@ export class NodeMeter implements AsyncDisposable {
 
   /** Returns the number of processes outside of containers, and their anonymous memory. */
   footprint(): { processes: number; mebibytes: number } {
-    const kibibytes = cgroupPids(this.#daemonsDir)
-      .map((pid) => Number(/RssAnon:\s+(\d+)/.exec(readUnlessGone(`/proc/${pid}/status`))?.[1] ?? 0));
-    return { processes: kibibytes.length, mebibytes: kibibytes.reduce((sum, each) => sum + each, 0) / 1024 };
+    const sizes = cgroupPids(this.#daemonsDir).map((pid) => mebibytesIn(`/proc/${pid}/status`, "RssAnon"));
+    return { processes: sizes.length, mebibytes: sizes.reduce((sum, each) => sum + each, 0) };
+  }
+
+  /** Returns the anonymous memory outside of containers, with shared pages counted once, plus the kernel's memory for the whole node. */
+  weightMebibytes(): number {
+    return [
+      ...cgroupPids(this.#daemonsDir).map((pid) => mebibytesIn(`/proc/${pid}/smaps_rollup`, "Pss_Anon")),
+      ...[this.#daemonsMemoryDir, this.#containersMemoryDir].map((dir) => kernelBytesOf(dir) / 2 ** 20),
+    ].reduce((sum, each) => sum + each);
+  }
+
+  /** Returns the node's processes that run a program, whose name the kernel cuts to 15 bytes. */
+  pidsOf(program: string): number[] {
+    return [this.#daemonsDir, this.#containersDir].flatMap(cgroupPids)
+      .filter((pid) => readUnlessGone(`/proc/${pid}/comm`) === `${program.slice(0, 15)}\n`);
   }
 
   /** Returns the main process of each running container, in ascending order. It asks the kernel, which costs the node nothing. */
@@ -79,9 +98,19 @@ export class NodeMeter implements AsyncDisposable {
     }
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return removeCgroup(this.#daemonsDir, { heir: `${this.#daemonsDir}/..` });
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const dir of this.#ownDirs) await removeCgroup(dir, { heir: `${dir}/..` });
   }
+}
+
+/** Returns a size from a file of a process that has lines like `FIELD: 12 kB`; zero if the process has ended. */
+export function mebibytesIn(path: string, field: string): number {
+  return Number(new RegExp(`^${field}:\\s+(\\d+)`, "m").exec(readUnlessGone(path))?.[1] ?? 0) / 1024;
+}
+
+function kernelBytesOf(dir: string): number {
+  if (!isUnified()) return Number(Deno.readTextFileSync(`${dir}/memory.kmem.usage_in_bytes`));
+  return Number(/^kernel (\d+)/m.exec(Deno.readTextFileSync(`${dir}/memory.stat`))![1]);
 }
 
 function cpuSecondsOf(dir: string): number {

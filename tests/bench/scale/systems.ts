@@ -75,8 +75,12 @@ export abstract class System implements AsyncDisposable {
   }
 
   /** Deploys a Compose application through the first node. Throws if that fails. */
-  async up(project: string, services: Record<string, object>): Promise<void> {
-    const file = await this.composeFile(project, services);
+  async up(
+    project: string,
+    services: Record<string, object>,
+    { volumes }: { volumes?: object } = {},
+  ): Promise<void> {
+    const file = await this.composeFile(project, { services, volumes });
     await this.command(...this.upArgs(["--file", file, "--project-name", project]));
   }
 
@@ -97,9 +101,9 @@ export abstract class System implements AsyncDisposable {
   /** Loads an archive of images on the node with this index. */
   protected abstract load(index: number, file: string): Promise<unknown>;
 
-  protected async composeFile(project: string, services: Record<string, object>): Promise<string> {
+  protected async composeFile(project: string, content: object): Promise<string> {
     const file = `${this.dir}/${project}.json`;
-    await Deno.writeTextFile(file, JSON.stringify({ services }));
+    await Deno.writeTextFile(file, JSON.stringify(content));
     return file;
   }
 
@@ -128,7 +132,7 @@ export interface HypercoreOptions {
   staysApart?: boolean;
 }
 
-/** Agents with default settings, which include a proxy worker for each core. */
+/** Agents with default settings, also for the number of proxy workers. */
 export class Hypercore extends System {
   readonly agents: LiveAgent[] = [];
   #join?: Promise<string>;
@@ -188,7 +192,7 @@ export class Hypercore extends System {
   async upOnEach(project: string, services: Record<string, object>): Promise<void> {
     const words = this.upArgs([
       "--file",
-      await this.composeFile(project, services),
+      await this.composeFile(project, { services }),
       "--project-name",
       project,
     ]);
@@ -275,7 +279,7 @@ export class Docker extends System {
   }
 
   override async deploy(project: string, services: Record<string, object>): Promise<void> {
-    const file = await this.composeFile(project, services);
+    const file = await this.composeFile(project, { services });
     await this.command(
       "stack",
       "deploy",

@@ -1,9 +1,10 @@
+import { existsSync } from "node:fs";
 import { POLL_INTERVAL_VARIABLE } from "../../../runtime/deno/socket_polling.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
 
 /** Flags with which users run it. */
-const FLAGS = Deno.readTextFileSync(`${ROOT}tools/deno-flags`).match(/^--.*/gm)!;
+const FLAGS = flagsIn(`${ROOT}tools`)!;
 export const V8_FLAGS = FLAGS.find((flag) => flag.startsWith("--v8-flags"))!;
 /** Environment with which users run the agent, as in tools/launcher.sh. */
 export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
@@ -19,7 +20,7 @@ export function denoArgs(
 ): string[] {
   const program = bundle === undefined
     ? ["-A", "--no-check", "--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
-    : [...FLAGS, `${bundle}/main.js`];
+    : [...flagsIn(bundle) ?? FLAGS, `${bundle}/main.js`];
   return ["run", ...flags, ...program, ...args];
 }
 
@@ -33,4 +34,10 @@ export function invocation(
   return executable !== undefined && flags.length === 0 && bundle === undefined
     ? [executable, [...args]]
     : [Deno.execPath(), denoArgs(args, flags, bundle)];
+}
+
+/** Returns the flags in a directory's `deno-flags`, if it has that file. It lets the bundle of an earlier build run with its own flags. */
+function flagsIn(dir: string): string[] | undefined {
+  const path = `${dir}/deno-flags`;
+  return existsSync(path) ? Deno.readTextFileSync(path).match(/^--.*/gm)! : undefined;
 }
