@@ -10,7 +10,7 @@ import { OWN_FOLDER, STAT_FILE } from "./protocol.ts";
 export const ERRORS_FILE = "errors";
 /** The proxy's scripts in a build, with their sources. */
 const SCRIPTS = { "proxy.js": "./main.ts", "proxy_worker.js": "../workers/worker.ts" };
-/** Those of tools/deno-flags, except the delays of V8's optimizers: the proxy's code is hot. */
+/** Those of tools/deno-flags, except the bounds of the heap and the delays of V8's optimizers: the proxy's code is hot. */
 export const DENO_FLAGS = [
   ...["--allow-all", "--no-config", "--no-lock", "--no-remote", "--no-npm"],
   ...["--unstable-net", "--unstable-no-legacy-abort"],
