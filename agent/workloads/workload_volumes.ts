@@ -3,7 +3,6 @@ import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/servi
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { slotVolumeName } from "../../runtime/volumes/generated_names.ts";
-import { volumeNames } from "../spec/mounts.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
@@ -20,7 +19,8 @@ export async function volumesOf(
 export function usersOfAny({ workloads }: WorkloadContext, names: readonly string[]): Workload[] {
   return [...workloads.values()].filter(({ spec, record }) =>
     record.outcome === undefined &&
-    [...volumeNames(spec.mounts), ...record.groupVolumes ?? []].some((name) => names.includes(name))
+    (spec.mounts.some((mount) => mount.type === "volume" && names.includes(mount.name)) ||
+      record.groupVolumes?.some((name) => names.includes(name)))
   );
 }
 

@@ -169,6 +169,28 @@ export class SingleFlight<T, P> {
   }
 }
 
+/** A value that is loaded at its first use, and kept until its owner changes the source. A failure is not kept. */
+export class Cached<T> {
+  readonly #load: () => Promise<T>;
+  #value: Promise<T> | undefined;
+
+  constructor(load: () => Promise<T>) {
+    this.#load = load;
+  }
+
+  get(): Promise<T> {
+    return this.#value ??= this.#load().catch((error) => {
+      this.invalidate();
+      throw error;
+    });
+  }
+
+  /** Lets the next use load it again. Call this after each change of the source, also one that has failed. */
+  invalidate(): void {
+    this.#value = undefined;
+  }
+}
+
 /** Calls `callback` after `delayMs`. Returns a function that cancels it. For components that take their timer as an option. */
 export function setTimer(callback: () => void, delayMs: number): () => void {
   const timer = setTimeout(callback, delayMs);

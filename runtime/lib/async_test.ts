@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { FakeTime } from "../../tests/support/fake_time.ts";
-import { AbortScope, SingleFlight, untilAborted } from "./async.ts";
+import { AbortScope, Cached, SingleFlight, untilAborted } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 
 /** Creates a signal that counts its listeners. */
@@ -170,4 +170,15 @@ Deno.test("a canceled caller starts no operation", async () => {
   const work = new Work();
   await assert.rejects(flights.join("key", work.run, { signal: AbortSignal.abort() }), isCanceled);
   assert.equal(work.starts, 0);
+});
+
+Deno.test("a cached value is loaded again only after a failure or a change", async () => {
+  let loads = 0;
+  const cached = new Cached(() =>
+    ++loads === 1 ? Promise.reject(new Error("fails")) : Promise.resolve(loads)
+  );
+  await assert.rejects(cached.get(), /fails/);
+  const overtaken = cached.get();
+  cached.invalidate();
+  assert.deepEqual([await overtaken, await cached.get(), await cached.get()], [2, 3, 3]);
 });

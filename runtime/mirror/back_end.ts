@@ -1,12 +1,12 @@
 import { diskLevelOf } from "../disk_level.ts";
-import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
+import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 import { type HolderState, PeerError } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
-import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { LOCAL_SERVER, type NbdClient, NbdPool } from "./nbd.ts";
 import { SaturationWatch } from "./path/saturation.ts";
 import { type CallLimits, callPeer, type PeerLink } from "./peer_link.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
@@ -50,6 +50,12 @@ export class BackEnds {
   readonly #record: string;
   /** Probes without an answer, by daemon and export, with the times of their start. Further ones would pile up in the daemon. */
   readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
+  readonly #current = new Cached<BackEnd | undefined>(async () => {
+    const text = await readIfExists(this.#record);
+    return text === undefined ? undefined : JSON.parse(text);
+  });
+  /** The connections to the back end that was probed last. */
+  #pool: NbdPool | undefined;
 
   constructor(context: CopyContext, image: Image) {
     this.#context = context;
@@ -58,9 +64,8 @@ export class BackEnds {
   }
 
   /** Returns the last back end that could confirm writes, whether or not it runs. */
-  async current(): Promise<BackEnd | undefined> {
-    const text = await readIfExists(this.#record);
-    return text === undefined ? undefined : JSON.parse(text);
+  current(): Promise<BackEnd | undefined> {
+    return this.#current.get();
   }
 
   /** Replaces the back end. `whilePaused` runs when neither can write; if it throws, no back end is left. `limits` apply to each peer. */
@@ -108,11 +113,12 @@ export class BackEnds {
   /** Returns the state of a back end, after probing its peers. */
   async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
     const { name, peers, addresses } = back;
-    const daemon = new Daemon(this.#context, name);
-    const isRunning = async () => (await daemon.process())?.isStopped === false;
+    if (this.#pool?.daemon.name !== name) this.disconnect();
+    const pool = this.#pool ??= new NbdPool(new Daemon(this.#context, name));
+    const isRunning = async () => (await pool.daemon.process())?.isStopped === false;
     if (await isRunning()) {
       using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });
-      const found = await this.#stalled(daemon, peers, options);
+      const found = await this.#stalled(pool, peers, options);
       const late = found === "unknown" ? peers : found;
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
@@ -151,7 +157,15 @@ export class BackEnds {
   /** Ends all back ends. */
   async remove(): Promise<void> {
     await this.#removeDaemons();
-    for (const path of [this.#record, `${this.#context.dir}/${BACK_END_SOCKET}`]) await removeAll(path);
+    this.disconnect();
+    await removeAll(this.#record).finally(() => this.#current.invalidate());
+    await removeAll(`${this.#context.dir}/${BACK_END_SOCKET}`);
+  }
+
+  /** Closes the connections of the probes. */
+  disconnect(): void {
+    this.#pool?.[Symbol.dispose]();
+    this.#pool = undefined;
   }
 
   async #start(daemon: Daemon, links: readonly PeerLink[], limits: CallLimits): Promise<void> {
@@ -202,13 +216,13 @@ export class BackEnds {
 
   /** Returns the peers that do not answer over the back end's own connections; "unknown" if all do, but a write waits for some. */
   async #stalled(
-    daemon: Daemon,
+    pool: NbdPool,
     peers: string[],
     { stallMs, isBusy }: ProbeOptions,
   ): Promise<string[] | "unknown"> {
     using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
     const answers = (node: string, probe: () => Promise<void>) => {
-      const key = `${daemon.name}/${node}`;
+      const key = `${pool.daemon.name}/${node}`;
       if (!this.#probes.has(key)) {
         this.#probes.set(key, {
           answer: probe().finally(() => this.#probes.delete(key)),
@@ -220,28 +234,23 @@ export class BackEnds {
         return false;
       });
     };
+    const probePeer = async (client: NbdClient) => {
+      await client.probeRead();
+      if (isBusy) await client.flush();
+    };
     const [writesLocally, writesToAll, ...answered] = await Promise.all([
       !isBusy || answers("disk", () => this.#image.probe()),
-      !isBusy || answers("all", async () => {
-        using client = await NbdClient.open(daemon, { name: "all" });
-        await client.probeWrite();
-      }),
-      ...peers.map((_, index) =>
-        answers(peerNode(index), async () => {
-          using client = await NbdClient.open(daemon, { name: peerNode(index) });
-          await client.probeRead();
-          if (isBusy) await client.flush();
-        })
-      ),
+      !isBusy || answers("all", () => pool.use("all", (client) => client.probeWrite())),
+      ...peers.map((_, index) => answers(peerNode(index), () => pool.use(peerNode(index), probePeer))),
     ]);
     // Writes wait anyway while this disk hangs, and a mirror that is dropped could not take over.
-    if (!writesLocally && this.#probes.has(`${daemon.name}/disk`)) return [];
+    if (!writesLocally && this.#probes.has(`${pool.daemon.name}/disk`)) return [];
     const silent = peers.filter((_, index) => !answered[index]);
     if (silent.length > 0 || !writesLocally || writesToAll) return silent;
     // A peer may have failed just after its answer.
     const late = peers.length <= 1
       ? []
-      : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
+      : await this.#stalled(pool, peers, { stallMs: stallMs / 4, isBusy: false });
     // QEMU's quorum driver allows no direct write to a child, so if only writes hang, the faulty peer is unknown.
     return late.length > 0 ? late : "unknown";
   }
@@ -261,7 +270,8 @@ export class BackEnds {
   }
 
   #store(back: BackEnd): Promise<void> {
-    return writeAtomically(this.#record, JSON.stringify(back), { isVolatile: true });
+    return writeAtomically(this.#record, JSON.stringify(back), { isVolatile: true })
+      .finally(() => this.#current.invalidate());
   }
 
   #failure(reason: string): RuntimeError {

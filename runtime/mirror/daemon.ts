@@ -57,6 +57,11 @@ export type DaemonOption = readonly [name: string, value: string | object];
 
 type DaemonContext = Pick<CopyContext, "dir" | "calls" | "inNetwork" | "daemonProgram" | "cgroup" | "log">;
 
+interface DaemonProcess {
+  pid: number;
+  isStopped: boolean;
+}
+
 /** How a daemon runs. */
 interface StartOptions {
   stopsOnError?: boolean;
@@ -78,6 +83,8 @@ export class Daemon {
   readonly dir: string;
   readonly #context: DaemonContext;
   readonly #pidFile: string;
+  /** Content of that file when it was last read. It cannot change while its process runs. */
+  #identity = "";
 
   constructor(context: DaemonContext, readonly name: string) {
     this.#context = context;
@@ -132,12 +139,11 @@ export class Daemon {
   }
 
   /** Returns the process; undefined once its last thread has ended, so that it writes nothing more. */
-  async process(): Promise<{ pid: number; isStopped: boolean } | undefined> {
-    const [pid, startedAt] = (await readIfThere(this.#pidFile)).split(" ");
-    if (startedAt === undefined) return undefined;
-    const stat = parseStat(readCounters(`/proc/${pid}/stat`));
-    if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
-    return { pid: Number(pid), isStopped: stat.state === "T" };
+  async process(): Promise<DaemonProcess | undefined> {
+    const known = findProcess(this.#identity);
+    if (known !== undefined) return known;
+    this.#identity = await readIfThere(this.#pidFile);
+    return findProcess(this.#identity);
   }
 
   /** Returns the name of the error, such as `ENOSPC`, at which the daemon has stopped; undefined if there was none. */
@@ -255,7 +261,8 @@ export class Daemon {
       if (child.pid === undefined) throw new Error("the program cannot be run");
       if (stopsOnError) calls.stopOnInput(errors, child.pid);
       const { startedAt } = parseStat(Deno.readTextFileSync(`/proc/${child.pid}/stat`));
-      Deno.writeTextFileSync(this.#pidFile, `${child.pid} ${startedAt}`);
+      this.#identity = `${child.pid} ${startedAt}`;
+      Deno.writeTextFileSync(this.#pidFile, this.#identity);
       return child;
     } catch (error) {
       child?.kill("SIGKILL");
@@ -288,9 +295,20 @@ export function faultReason(fault: string): string {
   return fault === "ENOSPC" ? "its disk is full" : `its disk fails (${fault})`;
 }
 
+let knownBootId: string | undefined;
+
 /** Returns the random id of this boot of the machine. */
 export function bootId(): string {
-  return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
+  return knownBootId ??= Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
+}
+
+/** Returns the process that a pid file names as `PID START_TIME`; undefined if it has ended. */
+function findProcess(identity: string): DaemonProcess | undefined {
+  const [pid, startedAt] = identity.split(" ");
+  if (startedAt === undefined) return undefined;
+  const stat = parseStat(readCounters(`/proc/${pid}/stat`));
+  if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
+  return { pid: Number(pid), isStopped: stat.state === "T" };
 }
 
 /** Returns a pause that grows with the wait. The agent has the higher priority, so on a slow machine frequent polls would starve the daemon. */

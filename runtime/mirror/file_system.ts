@@ -221,10 +221,15 @@ export class FileSystem {
     return /[1-9]/.test(readCounters(`/sys/block/${this.#loopName()}/inflight`));
   }
 
+  /** Returns the counters of the loop device, as a text that changes with each request. */
+  counters(): string {
+    return readCounters(`/sys/block/${this.#loopName()}/stat`);
+  }
+
   /** Implements `Holder.isIdle` by the counters of the loop device. */
   isIdle(): boolean {
     const before = this.#counters;
-    this.#counters = readCounters(`/sys/block/${this.#loopName()}/stat`);
+    this.#counters = this.counters();
     return this.#counters === before && before.trim().split(/\s+/)[IN_FLIGHT_FIELD] === "0";
   }
 
@@ -237,8 +242,7 @@ export class FileSystem {
 
   /** Returns the number of bytes that the loop device has written. */
   writtenBytes(): number {
-    const stat = readCounters(`/sys/block/${this.#loopName()}/stat`);
-    return SECTOR_BYTES * Number(stat.trim().split(/\s+/)[6] ?? 0);
+    return SECTOR_BYTES * Number(this.counters().trim().split(/\s+/)[6] ?? 0);
   }
 
   /** Reports whether the loop device bypasses the page cache of its file. */

@@ -8,6 +8,7 @@ import { BACK_END_SOCKET, RECONNECTING_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
+import { heartbeatAgeMs } from "./heartbeat.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { formatOverlay } from "./overlay.ts";
 import { type FrontMode, NO_FUSE_CONTROL, type Obstacle } from "./path/choice.ts";
@@ -144,9 +145,17 @@ export class FrontEnd {
   /** Probes the daemon if that is due, and kills it if it is stopped or hangs. Never throws. */
   async supervise(signal: AbortSignal): Promise<void> {
     if (performance.now() < this.#probeAtMs) return;
+    const isFirst = this.#probeAtMs === 0;
     this.#probeAtMs = Infinity;
     const { dir, log } = this.#context;
+    let pauseMs = PROBE_MS;
     try {
+      // After this agent's first probe, an answered heartbeat counts as one, since it passes through the daemon. That saves a process.
+      const ageMs = isFirst ? Infinity : await heartbeatAgeMs(dir);
+      if (ageMs < PROBE_MS) {
+        pauseMs -= ageMs;
+        return;
+      }
       if (await this.#answers(signal)) return;
       log.warn("the front end of a volume is killed, because it does not answer", { dir });
       await this.daemon.signal("SIGKILL");
@@ -155,7 +164,7 @@ export class FrontEnd {
         log.warn("cannot probe the front end of a volume", { dir, reason: reasonOf(error) });
       }
     } finally {
-      this.#probeAtMs = performance.now() + PROBE_MS;
+      this.#probeAtMs = performance.now() + pauseMs;
     }
   }
 

@@ -67,6 +67,12 @@ export async function heartbeatSentMs(dir: string): Promise<number | undefined> 
   }
 }
 
+/** Returns the time since {@linkcode heartbeatSentMs}, milliseconds; infinity without a heartbeat. */
+export async function heartbeatAgeMs(dir: string): Promise<number> {
+  const nowMs = uptimeMs();
+  return nowMs - (await heartbeatSentMs(dir) ?? -Infinity);
+}
+
 /** Returns CLOCK_BOOTTIME, milliseconds. It cannot be set, and runs on while the machine is suspended. */
 export function uptimeMs(): number {
   return parseFloat(Deno.readTextFileSync("/proc/uptime")) * 1_000;

@@ -53,6 +53,25 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     assert.equal(holder.isIdle(), false);
   });
 
+  await step("an idle volume gets stamps, and a new bitmap only after a write", async () => {
+    a.restartAgent({ checkpointMs: 0 });
+    const { holder } = a.copy;
+    const bitmap = () => Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/bitmap-${b.id}`);
+    const counter = async () => (await b.copy.mirror.inspect()).stamp!.counter;
+    const checkUntil = (what: string, isDone: () => Promise<boolean>) =>
+      until(what, () => holder.check(DEADLINE_MS).then(isDone));
+    let kept = "";
+    await until("a bitmap outlasts two stamps", async () => {
+      kept = await bitmap();
+      const before = await counter();
+      await checkUntil("the mirror has two more stamps", async () => await counter() >= before + 2);
+      return await bitmap() === kept;
+    });
+    await Deno.writeTextFile(`${a.data}/row`, "2");
+    await holder.flush();
+    await checkUntil("the bitmap is replaced", async () => await bitmap() !== kept);
+  });
+
   await step("the next agent starts a heartbeat that is missing", async () => {
     const pid = parseInt(await Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/heartbeat/ready`));
     Deno.kill(pid, "SIGKILL");

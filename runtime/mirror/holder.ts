@@ -1,6 +1,6 @@
 import { Mutex } from "async-mutex";
 import { type DiskLevel, formatSize } from "../disk_level.ts";
-import { AbortScope, allDone, untilAborted } from "../lib/async.ts";
+import { AbortScope, allDone, Cached, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
@@ -24,7 +24,7 @@ import {
 import { FileSystem } from "./file_system.ts";
 import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
-import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
+import { Heartbeat, heartbeatAgeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
 import { CatchUps } from "./resync/catch_ups.ts";
 import { unmountedChannels } from "./resync/relay.ts";
@@ -51,7 +51,7 @@ const IDLE_MS = 30_000;
 const REVIVE_MS = 5_000;
 
 /** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
-export class HolderStack implements Holder {
+export class HolderStack implements Holder, Disposable {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #mirror: Mirror;
@@ -74,6 +74,11 @@ export class HolderStack implements Holder {
   #changes = { begun: 0, ended: 0 };
   /** End of the last checkpoint; infinity while one runs. */
   #checkpointAtMs = performance.now();
+  /** The numbers of changes and requests before the last checkpoint that has succeeded. */
+  #checkpointed: string | undefined;
+  /** What only a mount or a growth changes. */
+  readonly #capacityBytes = new Cached(() => this.#image.capacityBytes());
+  readonly #fileSystemState = new Cached(() => this.#fileSystem.state());
   /** When the heartbeat and the flusher are looked for next; infinity meanwhile. */
   #reviveAtMs = 0;
   /** Whether this mount's device has the long queue; unknown until this agent has set it. */
@@ -117,12 +122,17 @@ export class HolderStack implements Holder {
     return this.#fileSystem.level();
   }
 
+  /** Returns the room for the file system, bytes. */
+  capacityBytes(): Promise<number> {
+    return this.#isSettled ? this.#capacityBytes.get() : this.#image.capacityBytes();
+  }
+
   async hasErrors(): Promise<boolean> {
     return (await readSuperblock(this.#image.path)).errorCount > 0;
   }
 
   fileSystem(): Promise<FileSystemState | undefined> {
-    return this.#fileSystem.state();
+    return this.#isSettled ? this.#fileSystemState.get() : this.#fileSystem.state();
   }
 
   async dataPath(): Promise<DataPath | undefined> {
@@ -191,9 +201,8 @@ export class HolderStack implements Holder {
     return this.#fileSystem.isIdle();
   }
 
-  async unansweredMs(): Promise<number> {
-    const nowMs = uptimeMs();
-    return nowMs - (await heartbeatSentMs(this.#context.dir) ?? -Infinity);
+  unansweredMs(): Promise<number> {
+    return heartbeatAgeMs(this.#context.dir);
   }
 
   async catchUp(...[peer, options]: Parameters<Holder["catchUp"]>): Promise<void> {
@@ -278,7 +287,9 @@ export class HolderStack implements Holder {
     await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
     // This waits for any pending write of a stamp to the old trailer, whose space the file system is about to use.
     await this.#stamper.advance(scope.signal);
-    return await this.#fileSystem.grow(sizeBytes, scope.signal);
+    return await this.#fileSystem.grow(sizeBytes, scope.signal).finally(() =>
+      this.#fileSystemState.invalidate()
+    );
   }
 
   hasSnapshots(): Promise<boolean> {
@@ -367,6 +378,16 @@ export class HolderStack implements Holder {
     return this.#change(() => this.#remove());
   }
 
+  /** Closes this agent's connections. The daemons and the mount stay. */
+  [Symbol.dispose](): void {
+    this.#backs.disconnect();
+  }
+
+  /** Whether the copy is mounted, and no change is under way. */
+  get #isSettled(): boolean {
+    return this.#changes.begun === this.#changes.ended && this.#fileSystem.isMounted;
+  }
+
   /** Chooses the path, and starts the exports, the back end and the front end. Returns the safe mode of the loop device. */
   async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<LoopMode> {
     const request = { ...await this.#image.layout(), isContinued: false };
@@ -429,7 +450,7 @@ export class HolderStack implements Holder {
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy) void this.#fitQueue();
-    if (isHealthy) void this.#snapshots.removeLeftovers();
+    if (isHealthy) this.#snapshots.sweep();
     if (isHealthy) void this.#catchUps.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     if (state.kind !== "serving" || isHealthy) return state;
@@ -486,10 +507,15 @@ export class HolderStack implements Holder {
     const { signal } = this.#calls;
     const isStillServed = async () => (await this.#backs.current())?.name === name;
     try {
-      if (peers.length === 0) await this.#stamper.advance(signal);
-      for (const id of peers) {
-        await this.#bitmaps.run(id, () => this.#stamper.checkpoint(id, { isStillServed, signal }));
+      const activity = [this.#changes.begun, this.#changes.ended, this.#fileSystem.counters()].join();
+      if (activity === this.#checkpointed) await this.#stamper.advanceIdle(signal);
+      else if (peers.length === 0) await this.#stamper.advance(signal);
+      else {
+        for (const id of peers) {
+          await this.#bitmaps.run(id, () => this.#stamper.checkpoint(id, { isStillServed, signal }));
+        }
       }
+      this.#checkpointed = activity;
     } catch (error) {
       if (!signal.aborted) {
         this.#context.log.warn("cannot renew the dirty bitmaps of a volume", { reason: reasonOf(error) });
@@ -555,6 +581,8 @@ export class HolderStack implements Holder {
   #change<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const { signal } = this.#calls;
     this.#changes.begun++;
+    this.#capacityBytes.invalidate();
+    this.#fileSystemState.invalidate();
     return this.#turn.runExclusive(() => work(signal)).finally(() => this.#changes.ended++);
   }
 

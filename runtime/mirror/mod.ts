@@ -78,6 +78,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
   }
 
   [Symbol.dispose](): void {
+    for (const { holder } of this.#copies.values()) holder[Symbol.dispose]();
   }
 
   #copy(id: string): QemuCopy {
@@ -121,7 +122,7 @@ class QemuCopy implements BlockCopy {
 
   async usage(): Promise<CopyUsage> {
     const { blocks } = await Deno.stat(this.image.path);
-    const sizeBytes = await this.image.capacityBytes();
+    const sizeBytes = await this.holder.capacityBytes();
     return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
   }
 }

@@ -184,6 +184,33 @@ export class NbdClient implements Disposable {
   }
 }
 
+/** Connections to the exports of one daemon, which stay open, because a handshake costs several times as much as a probe. */
+export class NbdPool implements Disposable {
+  /** Those that are not in use, by the name of their export. */
+  readonly #idle = new Map<string, NbdClient>();
+  #isClosed = false;
+
+  constructor(readonly daemon: Daemon) {}
+
+  /** Runs `work` with a connection to the export `name`, which is closed if it throws. Calls for one export must not overlap. */
+  async use(name: string, work: (client: NbdClient) => Promise<void>): Promise<void> {
+    using owned = new DisposableStack();
+    const client = owned.use(this.#idle.get(name) ?? await NbdClient.open(this.daemon, { name }));
+    this.#idle.delete(name);
+    await work(client);
+    if (this.#isClosed) return;
+    this.#idle.set(name, client);
+    owned.move();
+  }
+
+  /** Closes the connections; those that are in use, when their work ends. */
+  [Symbol.dispose](): void {
+    this.#isClosed = true;
+    for (const client of this.#idle.values()) client[Symbol.dispose]();
+    this.#idle.clear();
+  }
+}
+
 function encodeRequest(command: number, { cookie = 0, offset = 0, bytes = 0 }): Buffer {
   return words(REQUEST_MAGIC, command, 0, cookie, Math.floor(offset / 2 ** 32), offset % 2 ** 32, bytes);
 }

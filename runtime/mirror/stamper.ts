@@ -34,6 +34,8 @@ export class Stamper {
   readonly #front: FrontEnd;
   /** Each stamp reaches all served copies before the next one is written, so their counters differ by at most one. */
   readonly #turn = new Semaphore(1);
+  /** The latest stamp and the size of its device, unless its write or a later {@linkcode advance} has failed. */
+  #written: { stamp: Stamp; sizeBytes: number } | undefined;
 
   constructor(image: Image, front: FrontEnd) {
     this.#image = image;
@@ -65,14 +67,15 @@ export class Stamper {
 
   /** Flushes the served copies, and gives them the next stamp, which it returns. Waits like any write of the workload. */
   advance(signal: AbortSignal): Promise<Stamp | undefined> {
-    return this.#turn.run(async () => {
-      // Read before the flush, which also completes a stamp that an earlier agent has begun to write.
-      const last = await this.#image.stamp();
-      const sizeBytes = await this.#image.sizeBytes();
-      await this.#front.flush(signal);
-      if (last === undefined) return undefined;
-      await this.#front.requireSize(sizeBytes, signal);
-      return await this.#writeNext(last, { sizeBytes, signal });
+    return this.#turn.run(() => this.#advance(signal), signal);
+  }
+
+  /** Like {@linkcode advance}, but without the flush: for a volume that has had no request and no change of its back end since then. */
+  async advanceIdle(signal: AbortSignal): Promise<void> {
+    await this.#turn.run(() => {
+      if (this.#written === undefined) return this.#advance(signal);
+      const { stamp, sizeBytes } = this.#written;
+      return this.#writeNext(stamp, { sizeBytes, signal });
     }, signal);
   }
 
@@ -130,9 +133,22 @@ export class Stamper {
     await this.#setBaseline(peerId, mark, pending);
   }
 
+  async #advance(signal: AbortSignal): Promise<Stamp | undefined> {
+    this.#written = undefined;
+    // Read before the flush, which also completes a stamp that an earlier agent has begun to write.
+    const last = await this.#image.stamp();
+    const sizeBytes = await this.#image.sizeBytes();
+    await this.#front.flush(signal);
+    if (last === undefined) return undefined;
+    await this.#front.requireSize(sizeBytes, signal);
+    return await this.#writeNext(last, { sizeBytes, signal });
+  }
+
   async #writeNext(last: Stamp, options: { sizeBytes: number; signal: AbortSignal }): Promise<Stamp> {
     const stamp = { ...last, counter: last.counter + 1, atMs: Date.now() };
+    this.#written = undefined;
     await this.#front.writeEnd(encodeStamp(stamp), options);
+    this.#written = { stamp, sizeBytes: options.sizeBytes };
     return stamp;
   }
 

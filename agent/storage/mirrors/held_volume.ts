@@ -1,7 +1,7 @@
-import { allDone, sleep } from "../../../runtime/lib/async.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { untilTickMs } from "../../../runtime/lib/ticks.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import { capacityOf, copiesOf, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
@@ -19,9 +19,11 @@ import { StallWatch } from "./stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
-/** Intervals of the checks of the data path, of the mirrors, and for due conversions and free space; milliseconds. */
-const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
-/** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode WATCH_MS}. */
+/** Interval of {@linkcode HeldVolume.tick}, and so of the checks of the data path and of the mirrors; milliseconds. */
+export const TICK_MS = 500;
+/** Interval of the checks for due conversions and free space, milliseconds. */
+const UPKEEP_MS = 5_000;
+/** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode TICK_MS}. */
 const IDLE_WATCH_MS = 2_000;
 /** Shortest interval at which mirrors forget the writes that all copies have, milliseconds. A failover compares the rest. */
 const TRACK_MS = 2_000;
@@ -35,6 +37,18 @@ const COMPARE_MS = 7 * 86_400_000;
 const MAX_WAIT_MS = LEASE_MS;
 /** Time for which a mount may lack `min_copies` although enough nodes with copies are reachable, milliseconds. */
 const MAX_SHORT_MS = 10_000;
+
+/** A periodic part of the supervision. Its runs do not overlap, and it holds up no other one. */
+interface Task {
+  /** Longest pause between two runs, and that after a failure if it differs; milliseconds. */
+  everyMs: number;
+  retryMs?: number;
+  work(): Promise<void> | undefined;
+  running?: Promise<void>;
+  /** End of the latest run, by a monotonic clock, and its error. */
+  endedMs?: number;
+  failure?: string;
+}
 
 /** Supervises a volume with mirror settings for as long as this node is its primary. It stays mounted, also without a workload. */
 export class HeldVolume {
@@ -50,14 +64,19 @@ export class HeldVolume {
   defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
-  readonly #ended = new AbortController();
-  /** Error of the latest iteration of each background loop, by the name of the loop. */
-  readonly #failures = new Map<string, string>();
-  /** Ends the current pause of each background loop, by the name of the loop. */
-  readonly #wakers = new Map<string, () => void>();
+  readonly #tasks: Record<"stalls" | "watch" | "repair" | "track" | "upkeep" | "compare", Task> = {
+    stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.failure) },
+    watch: { everyMs: TICK_MS, work: () => this.#watch() },
+    repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
+    track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
+    upkeep: { everyMs: UPKEEP_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
+    compare: { everyMs: UPKEEP_MS, retryMs: RETRY_MS, work: () => this.#compareIfDue() },
+  };
+  #hasEnded = false;
   /** Why the volume must not be mounted now. */
   #blocked: string | undefined;
   /** Times of a monotonic clock, milliseconds. */
+  readonly #beganMs = performance.now();
   #servedMs = performance.now();
   #nextMoveMs = 0;
   /** Time until which an idle volume is not checked again. */
@@ -78,7 +97,7 @@ export class HeldVolume {
 
   /** Whether this node is still the primary, as far as it knows. */
   get isHeld(): boolean {
-    return !this.#ended.signal.aborted && isPrimary(this.mount.primary, this.mount.value);
+    return !this.#hasEnded && isPrimary(this.mount.primary, this.mount.value);
   }
 
   /** Whether the workloads of its group are stopped for a move to another node, or it moves without any. */
@@ -94,40 +113,37 @@ export class HeldVolume {
     const waiting = filling
       ? `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`
       : fetching?.status;
-    const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
+    const warnings = [repairs.problem, this.#tasks.upkeep.failure, this.#tasks.compare.failure];
     return {
-      problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
+      problem: this.#blocked ?? waiting ?? this.#tasks.watch.failure ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
       progress: filling ? new Map([[filling.mirror.id, filling.ratio]]) : repairs.progress,
       dataPath: mount.dataPath,
     };
   }
 
-  /** Works until {@linkcode end}, or the agent's stop. Never throws. */
-  async run(): Promise<void> {
-    const { repairs } = this;
-    const slow = { everyMs: UPKEEP_MS, retryMs: RETRY_MS };
-    using stalls = this.#stalls;
-    await Promise.all([
-      this.#repeat("stalls", { everyMs: WATCH_MS, work: () => stalls.look(this.#failures.get("watch")) }),
-      this.#repeat("watch", { everyMs: WATCH_MS, work: () => this.#watch() }),
-      this.#repeat("repair", { everyMs: REPAIR_MS, work: () => this.#mayRepair ? repairs.run() : undefined }),
-      this.#repeat("track", { everyMs: TRACK_MS, work: () => this.mount.trackWrites() }),
-      this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
-      this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
-    ]);
-    await repairs.settled();
+  /** Begins the tasks that would be late at the next tick. */
+  tick(): void {
+    if (!this.isHeld) return;
+    const nextMs = performance.now() + TICK_MS;
+    for (const [name, task] of Object.entries(this.#tasks)) {
+      const { everyMs, retryMs = everyMs, endedMs = this.#beganMs, failure } = task;
+      if (nextMs > endedMs + (failure === undefined ? everyMs : retryMs)) this.#begin(name, task);
+    }
   }
 
   /** Like `Repairs.complete`, but the repairs begin at once instead of at their next tick. */
   completeCopies(signal?: AbortSignal): Promise<void> {
-    this.#wakers.get("repair")?.();
+    if (this.isHeld) this.#begin("repair", this.#tasks.repair);
     return this.repairs.complete({ signal });
   }
 
-  /** Ends the supervision. The mount stays as it is. */
-  end(): void {
-    this.#ended.abort();
+  /** Ends the supervision at once, and then waits for the work under way. The mount stays as it is. Never throws. */
+  async end(): Promise<void> {
+    this.#hasEnded = true;
+    using _stalls = this.#stalls;
+    await Promise.all(Object.values(this.#tasks).map(({ running }) => running));
+    await this.repairs.settled();
   }
 
   /** Unmounts the volume for a shutdown of the machine, and ends the supervision. Uses force if the flush stalls, or at the `deadline`. */
@@ -135,7 +151,7 @@ export class HeldVolume {
     const { mount } = this;
     try {
       // Until then, the supervision drops the mirrors that fail.
-      await mount.flush(deadline).finally(() => this.end());
+      await mount.flush(deadline).finally(() => void this.end());
     } catch (error) {
       this.#context.note(
         `volume "${mount.name}" ${FORCED_UNMOUNT}, because its node shuts down: ${reasonOf(error)}`,
@@ -211,36 +227,21 @@ export class HeldVolume {
     return this.mount.isOpen && !this.#context.takeoverQueue.pausesRepairs(performance.now());
   }
 
-  async #repeat(
-    loop: string,
-    { everyMs, retryMs, work }: {
-      everyMs: number;
-      retryMs?: number;
-      work: () => Promise<void> | undefined;
-    },
-  ): Promise<void> {
-    const { signal } = this.#ended;
-    const pause = () =>
-      retryMs === undefined
-        ? nextTick(everyMs, signal)
-        : sleep(this.#failures.has(loop) ? retryMs : everyMs, signal).then(() => true, () => false);
-    const woken = () => new Promise<boolean>((resolve) => this.#wakers.set(loop, () => resolve(true)));
-    while (await Promise.race([pause(), woken()])) {
-      try {
-        if (this.isHeld) await work();
-        this.#failures.delete(loop);
-      } catch (error) {
-        const reason = reasonOf(error);
-        if (this.isHeld && reason !== this.#failures.get(loop)) {
-          this.#context.log.warn("a mirrored volume has a problem", {
-            volume: this.mount.name,
-            loop,
-            reason,
-          });
-        }
-        this.#failures.set(loop, reason);
+  /** Runs a task, unless it is running. */
+  #begin(name: string, task: Task): void {
+    const finish = (reason?: string) => {
+      if (reason !== undefined && reason !== task.failure && this.isHeld) {
+        this.#context.log.warn("a mirrored volume has a problem", {
+          volume: this.mount.name,
+          task: name,
+          reason,
+        });
       }
-    }
+      task.failure = reason;
+      task.endedMs = performance.now();
+      task.running = undefined;
+    };
+    task.running ??= Promise.try(task.work).then(() => finish(), (error) => finish(reasonOf(error)));
   }
 
   async #watch(): Promise<void> {
@@ -253,8 +254,8 @@ export class HeldVolume {
       const state = await mount.dropFailedMirrors();
       this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
       if (state?.kind === "serving" && state.stalled.length === 0) {
-        // Ends between two ticks.
-        this.#healthyUntilMs = performance.now() + IDLE_WATCH_MS - WATCH_MS / 2;
+        // Ends between two ticks, and for all idle volumes at the same time.
+        this.#healthyUntilMs = performance.now() + untilTickMs(IDLE_WATCH_MS) - TICK_MS / 2;
       }
       if (state?.kind === "broken" || state?.kind === "unmounted") {
         await this.#restart("its mount has failed");
@@ -276,7 +277,7 @@ export class HeldVolume {
     } catch (cause) {
       const reason = `its writes are blocked: ${reasonOf(cause)}`;
       const isShort = cause instanceof CopiesMissingError;
-      const hasWaited = this.#failures.has("watch") &&
+      const hasWaited = this.#tasks.watch.failure !== undefined &&
         (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
       const isHopeless = isShort && this.#hasLostNeededMirror();
       // The supervision can fail while writes go on, for example in a starved agent or without a majority.

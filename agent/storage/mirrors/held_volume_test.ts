@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
-import { HeldVolume } from "./held_volume.ts";
+import { HeldVolume, TICK_MS } from "./held_volume.ts";
 
 Deno.test("a holder with a bad disk seldom retries its mount, but at once when the disk works again", async () => {
   using time = new FakeTime();
@@ -23,12 +24,11 @@ Deno.test("a holder with a bad disk seldom retries its mount, but at once when t
     value,
   );
   held.mount.isBroken = () => Promise.reject(new Error(`attempt ${++attempts} fails`));
-  const running = held.run();
+  using _ticks = everyTick(TICK_MS, () => held.tick());
   await time.run(sleep(25_000));
   assert.equal(attempts, 3);
   canStore = true;
   await time.run(sleep(1_000));
   assert(attempts > 3);
-  held.end();
-  await time.run(running);
+  await time.run(held.end());
 });

@@ -1,11 +1,12 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { HeldVolume } from "./held_volume.ts";
+import { HeldVolume, TICK_MS } from "./held_volume.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** The volumes with mirror settings that this node holds. */
@@ -13,7 +14,10 @@ export class HeldVolumes implements AsyncDisposable {
   readonly #context: MirrorContext;
   /** By name. A volume that another node has taken over stays here until it is unmounted. */
   readonly #volumes = new Map<string, HeldVolume>();
-  readonly #running = new Set<Promise<void>>();
+  /** The last work of volumes whose supervision has ended. */
+  readonly #ending = new Set<Promise<void>>();
+  /** One timer for all volumes, from the first one on. */
+  #ticks: Disposable | undefined;
   #isClosed = false;
 
   constructor(context: MirrorContext) {
@@ -33,11 +37,10 @@ export class HeldVolumes implements AsyncDisposable {
     if (value?.mirroring === undefined || value.copyId === "" || this.#isClosed || !directories.hasJoined) {
       return undefined;
     }
-    known?.end();
+    if (known !== undefined) this.#forget(known);
     const volume = new HeldVolume(this.#context, value);
     this.#volumes.set(name, volume);
-    const running = volume.run().finally(() => this.#running.delete(running));
-    this.#running.add(running);
+    this.#ticks ??= everyTick(TICK_MS, () => this.#volumes.forEach((each) => each.tick()));
     return volume;
   }
 
@@ -110,12 +113,13 @@ export class HeldVolumes implements AsyncDisposable {
   /** Ends the supervision. The mounts stay for the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
-    for (const volume of this.#volumes.values()) volume.end();
-    await Promise.all(this.#running);
+    this.#ticks?.[Symbol.dispose]();
+    await Promise.all([...this.#ending, ...this.#volumes.values().map((volume) => volume.end())]);
   }
 
   #forget(volume: HeldVolume): void {
-    volume.end();
+    const ending = volume.end().finally(() => this.#ending.delete(ending));
+    this.#ending.add(ending);
     if (this.#volumes.get(volume.mount.name) === volume) this.#volumes.delete(volume.mount.name);
   }
 }

@@ -1,5 +1,5 @@
 import type { Replica, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
+import { isAnonymous, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -9,7 +9,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 
 export interface VolumeGroupsOptions {
   nodeId: string;
-  records: Pick<VolumeRecords, "registers" | "declaredBy">;
+  records: Pick<VolumeRecords, "registers">;
   manager: Pick<WorkloadManager, "usersOf">;
   apps: ServiceGroups;
 }
@@ -68,9 +68,10 @@ export class VolumeGroups {
   ): Register[] {
     const { records, apps } = this.#options;
     const group = replica && apps.groupOf(replica);
-    const own = [...mounted, ...replica ? records.declaredBy(replica.slotId) : []];
+    const isOwn = (name: string) =>
+      mounted.includes(name) || (replica !== undefined && slotOfVolume(name) === replica.slotId);
     return records.registers().filter(({ name, holder }) =>
-      holder !== "" && (own.includes(name) || (group !== undefined && isOfGroup(name, group)))
+      holder !== "" && (isOwn(name) || (group !== undefined && isOfGroup(name, group)))
     );
   }
 }

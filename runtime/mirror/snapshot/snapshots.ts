@@ -14,6 +14,8 @@ export class Snapshots {
   /** Why there can be no snapshots now. */
   readonly #bans = new Set<{ reason: string }>();
   #inUse = new AbortController();
+  /** Whether there can be leftovers: at the agent's start, and after each removal. */
+  #needsSweep = true;
 
   constructor(context: CopyContext, parts: VolumeParts) {
     this.#context = context;
@@ -27,7 +29,7 @@ export class Snapshots {
 
   /** Implements `Holder.prepareSnapshot`. */
   async prepare(signal: AbortSignal): Promise<Snapshot> {
-    await untilAborted(this.removeLeftovers(), signal);
+    await untilAborted(this.#removeLeftovers(), signal);
     const [ban] = this.#bans;
     if (ban !== undefined) throw new RuntimeError("unavailable", ban.reason);
     const slot = SLOTS.find((slot) => !this.#bySlot.has(slot) && !this.#hasDirectory(slot));
@@ -37,8 +39,15 @@ export class Snapshots {
     return snapshot;
   }
 
+  /** Begins to remove leftovers, if there can be any. */
+  sweep(): void {
+    if (!this.#needsSweep) return;
+    this.#needsSweep = false;
+    void this.#removeLeftovers();
+  }
+
   /** Removes leftovers, and waits for the removal of all snapshots that have ended. Never throws. */
-  async removeLeftovers(): Promise<void> {
+  async #removeLeftovers(): Promise<void> {
     await Promise.all(SLOTS.map((slot) => {
       const known = this.#bySlot.get(slot);
       if (known !== undefined) return known.broken.aborted && known.removed;
@@ -57,7 +66,7 @@ export class Snapshots {
   /** Removes all snapshots during a {@linkcode ban}. Returns whether nothing is left of them. Never throws. */
   async remove(): Promise<boolean> {
     await Promise.all(this.#bySlot.values().map(({ removed }) => removed));
-    await this.removeLeftovers();
+    await this.#removeLeftovers();
     return !SLOTS.some((slot) => this.#hasDirectory(slot));
   }
 
@@ -67,6 +76,7 @@ export class Snapshots {
     this.#inUse.abort();
     void snapshot.removed.then(() => {
       this.#bySlot.delete(slot);
+      this.#needsSweep = true;
       if (this.#bySlot.size === 0) this.#inUse = new AbortController();
     });
     return snapshot;

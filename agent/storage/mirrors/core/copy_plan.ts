@@ -89,8 +89,9 @@ export function nextChange(
     if (needed.length > 0) return { kind: "add", candidates: needed };
     if (movePeer !== undefined) return undefined;
     if (copies.length === wanted && misplaced.some(({ isUnfit }) => isUnfit)) {
+      if (!free.some(({ isEligible }) => isEligible)) return undefined;
       const eligible = bestFirst().filter(({ isEligible }) => isEligible);
-      return eligible.length > 0 ? { kind: "add", candidates: eligible, replacesUnfit: true } : undefined;
+      return { kind: "add", candidates: eligible, replacesUnfit: true };
     }
   }
   const isNeeded = (nodeId: string) =>
