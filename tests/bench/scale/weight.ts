@@ -26,7 +26,9 @@ const PROCESSES = "processes beside 25 containers";
 const WEIGHT = "their weight, MiB";
 const MIRRORED_WEIGHT = "weight with ten mirrored volumes, MiB";
 const IDLE_CPU = "idle CPU of that agent, % of a core";
-const DEPLOY_CPU = "its CPU time until the idle minute, s";
+/** By then V8 has collected the garbage of the deploys. */
+const LATER_CPU = "its idle CPU a minute later, % of a core";
+const DEPLOY_CPU = "CPU time of an agent that deploys ten volumes, s";
 const DAEMON = "a storage daemon after parallel writes, MiB";
 const RESTIC = "restic's peak in a backup, MiB";
 /** Upper bounds of the ratios to the build cd6abc0b. */
@@ -74,16 +76,22 @@ async function withVolumes(bundle: string | undefined): Promise<Figures> {
   await fill(system, { hasVolumes: true });
   const { agents: [agent], meters: [meter] } = system;
   await delay(SETTLE_MS);
-  const beforeMs = cpuMs(agentPid(agent));
-  await delay(IDLE_MS);
   const idle = {
+    [DEPLOY_CPU]: cpuMs(agentPid(agent)) / 1_000,
+    [IDLE_CPU]: await idlePercent(agentPid(agent)),
     [MIRRORED_WEIGHT]: meter.weightMebibytes(),
-    [IDLE_CPU]: 100 * (cpuMs(agentPid(agent)) - beforeMs) / IDLE_MS,
-    [DEPLOY_CPU]: beforeMs / 1_000,
+    [LATER_CPU]: await idlePercent(agentPid(agent)),
   };
   const copies = (await volumesOn(agent)).flatMap(({ copies = [] }) => copies);
   assert.equal(copies.filter(({ state }) => state === "in sync").length, 2 * APPLICATIONS.length);
   return { ...idle, [DAEMON]: await daemonAfterWrites(system), [RESTIC]: await resticPeak(system) };
+}
+
+/** Returns the share of a core that a process uses during the next {@linkcode IDLE_MS}. */
+async function idlePercent(pid: number): Promise<number> {
+  const beforeMs = cpuMs(pid);
+  await delay(IDLE_MS);
+  return 100 * (cpuMs(pid) - beforeMs) / IDLE_MS;
 }
 
 /** Starts all nodes, and deploys the applications on the first one. */
