@@ -270,6 +270,22 @@ export class ImageStore implements AsyncDisposable {
     return await Promise.all(names.map((name) => this.get(name, options.signal)));
   }
 
+  /** Returns the digests that a version of an image has for this node's platform. Fetches it and throws like {@linkcode ensure}. */
+  async variant(
+    text: string,
+    options: { digest: string; signal: AbortSignal },
+  ): Promise<{ manifestDigest: string; configDigest: string }> {
+    await this.ensure(text, options);
+    const repository = repositoryOf(parseReference(text));
+    for (const record of await recordsOfVersion(this.#options.client, { ...options, repository })) {
+      const content = await this.#readManifest(record, options.signal);
+      if (content) {
+        return { manifestDigest: content.manifestDigest, configDigest: content.manifest.config.digest };
+      }
+    }
+    throw new RuntimeError("not-found", `Cannot read image "${text}": it was removed meanwhile`);
+  }
+
   /** Yields an image as an archive for {@linkcode load}, from this node and others; see `saveImage`. */
   save(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array> {
     return saveImage({ blobs: this.blobs, members: this.#context.members }, { digest, ...options });
@@ -441,7 +457,9 @@ export class ImageStore implements AsyncDisposable {
   async #readManifest(
     { name: image, target }: ImageRecord,
     signal?: AbortSignal,
-  ): Promise<{ manifest: Manifest; manifestBytes: number; config: ConfigFile } | undefined> {
+  ): Promise<
+    { manifest: Manifest; manifestDigest: string; manifestBytes: number; config: ConfigFile } | undefined
+  > {
     const { client, host } = this.#context;
     const document = async ({ digest, mediaType }: Pick<Descriptor, "digest" | "mediaType">) => {
       const bytes = await readContent(client, digest, { maxBytes: MAX_MANIFEST_BYTES, signal });
@@ -452,9 +470,9 @@ export class ImageStore implements AsyncDisposable {
     try {
       const source = { document, config: readConfig, isSparse: true };
       const selected = await selectImage(await document(target!), { image, host, source });
-      const { parsed: manifest, bytes } = selected.manifest;
+      const { parsed: manifest, bytes, digest } = selected.manifest;
       const config = checkConfig(await readConfig(manifest), { image, host, selected });
-      return { manifest, manifestBytes: bytes.length, config };
+      return { manifest, manifestDigest: digest, manifestBytes: bytes.length, config };
     } catch (error) {
       if (isNotFound(error)) return undefined;
       throw error;

@@ -33,6 +33,7 @@ export interface SavedName {
 
 /**
  * Yields an image as a tar archive of an OCI layout, with its digest unchanged. Of an index, includes the platforms that any node has.
+ * A single manifest is also listed in the `manifest.json` that Docker's classic image store needs.
  * Never uses a registry. Throws `not-found` if no node has the image, or a part of it.
  */
 export async function* saveImage(context: SaveContext, image: SavedName): AsyncGenerator<Uint8Array> {
@@ -63,6 +64,7 @@ class Save {
     const files = {
       "index.json": { schemaVersion: 2, manifests },
       "oci-layout": { imageLayoutVersion: "1.0.0" },
+      ...!INDEX_TYPES.includes(top.mediaType) && { "manifest.json": [dockerEntry(top, name)] },
     };
     for (const [path, value] of Object.entries(files)) {
       const bytes = Buffer.from(JSON.stringify(value));
@@ -97,7 +99,7 @@ class Save {
   ): Promise<void> {
     if (this.#written.has(digest)) return;
     this.#written.add(digest);
-    await this.#add(`blobs/${digest.replace(":", "/")}`, size, content());
+    await this.#add(blobPath({ digest }), size, content());
   }
 
   async #add(
@@ -161,4 +163,17 @@ class Save {
       `Cannot save image "${this.image.name}": no reachable node has ${digest}`,
     );
   }
+}
+
+function dockerEntry({ bytes }: Document, name: string) {
+  const { config, layers } = parseManifest(bytes, name);
+  return {
+    Config: blobPath(config),
+    RepoTags: name.includes("@") ? [] : [name],
+    Layers: layers.map(blobPath),
+  };
+}
+
+function blobPath({ digest }: Pick<Descriptor, "digest">): string {
+  return `blobs/${digest.replace(":", "/")}`;
 }

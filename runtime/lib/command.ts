@@ -20,6 +20,8 @@ export interface CommandRequest {
   /** Working directory; that of this process by default. */
   cwd?: string;
   stdin?: string;
+  /** Standard input of any size, instead of `stdin`. If it throws, the program sees its end, and the call throws that error. */
+  stdinStream?: AsyncIterable<Uint8Array>;
   /** Timeout after which the program is killed, milliseconds. `Infinity` for work that grows with data. */
   timeoutMs: number;
   /** Time after which it is killed if it has read and written next to nothing, milliseconds. Its child processes do not count. */
@@ -57,6 +59,7 @@ export const runCommand: RunCommand = async (request) => {
   const { program, args, timeoutMs, idleMs, maxOutputBytes = MAX_COMMAND_OUTPUT_BYTES } = request;
   if (request.signal?.aborted) throw canceled(program, request.signal);
   using scope = new AbortScope([request.signal], { timeoutMs });
+  const input = request.stdinStream ?? request.stdin;
   let child: Deno.ChildProcess;
   try {
     child = new Deno.Command(program, {
@@ -64,7 +67,7 @@ export const runCommand: RunCommand = async (request) => {
       env: { ...helperEnvironment(), ...request.env },
       clearEnv: true,
       cwd: request.cwd ?? directoryForChild(),
-      stdin: request.stdin === undefined ? "null" : "piped",
+      stdin: input === undefined ? "null" : "piped",
       stdout: "piped",
       stderr: "piped",
     }).spawn();
@@ -80,7 +83,7 @@ export const runCommand: RunCommand = async (request) => {
         ? readBounded(child.stdout, { maxBytes: maxOutputBytes, kill })
         : passOn(child.stdout, { onChunk: request.onStdout, kill }),
       readBounded(child.stderr, { maxBytes: maxOutputBytes, kill, onText: request.onStderr }),
-      request.stdin === undefined ? undefined : writeAll(child.stdin, request.stdin),
+      input === undefined ? undefined : writeAll(child.stdin, input),
       request.onWritten && reportWritten(child, request.onWritten),
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
@@ -181,14 +184,20 @@ async function passOn(
   }
 }
 
-async function writeAll(stream: WritableStream<Uint8Array>, text: string): Promise<void> {
+async function writeAll(
+  stream: WritableStream<Uint8Array>,
+  input: string | AsyncIterable<Uint8Array>,
+): Promise<void> {
   const writer = stream.getWriter();
   try {
-    await writer.write(new TextEncoder().encode(text));
+    const chunks = typeof input === "string" ? [new TextEncoder().encode(input)] : input;
+    for await (const chunk of chunks) await writer.write(chunk);
     await writer.close();
   } catch (error) {
     // The program exited without reading its input; the exit code shows why.
-    if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
+    if (error instanceof Deno.errors.BrokenPipe) return;
+    await writer.abort();
+    throw error;
   }
 }
 

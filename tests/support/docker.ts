@@ -18,6 +18,9 @@ hostname "$2"
 setpriv --pdeathsig KILL containerd --config "$1/containerd.toml" &
 exec dockerd --config-file "$1/daemon.json"`;
 
+/** Whether the tests run with the newest Docker, and with the containerd image store that new installations have; see tools/docker.sh. */
+export const IS_NEWEST_DOCKER = Boolean(Deno.env.get("NEWEST_DOCKER"));
+
 export interface TestDockerOptions {
   /** n1 by default. */
   hostname?: string;
@@ -162,6 +165,7 @@ export class TestDocker implements AsyncDisposable {
         "containerd": socket,
         "containerd-namespace": this.namespace,
         "cgroup-parent": `/${this.namespace}`,
+        "features": { "containerd-snapshotter": IS_NEWEST_DOCKER },
         ...this.options.settings,
       }),
       "config.json": JSON.stringify({ cliPluginsExtraDirs: [pluginDir] }),

@@ -106,7 +106,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   dataGuard: Pick<DataGuard, "check">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
-  imageChoice: Pick<ImageChoice, "choose" | "keep">;
+  imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
@@ -611,6 +611,7 @@ export class AppChanges {
         const serving = store.revision(name, rollout.serving)?.services ?? [];
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
+      await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
       await store.putHostnames(name, this.#inheritedNames(name));
       await store.putFolders(name, this.#foldersAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {

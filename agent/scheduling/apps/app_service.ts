@@ -56,7 +56,7 @@ export interface AppServiceOptions {
     "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "coveredFolders"
   >;
   imageUpdates: Pick<ImageUpdates, "pull">;
-  imageChoice: Pick<ImageChoice, "builds">;
+  imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
   core: Pick<ClusterCore, "nodes">;
   rollouts: RolloutSources;
   suspensions: Suspensions;
@@ -223,6 +223,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         }),
       };
     },
+    listServiceImages: ({ application }) => ({
+      images: options.imageChoice.serviceImages(application, rollouts.store.releases(application)),
+    }),
     pull(request, context) {
       checkAppName(request.application, `pull for "${request.application.slice(0, 64)}"`);
       parseImage(request.imageRef);

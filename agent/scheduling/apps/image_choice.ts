@@ -1,4 +1,4 @@
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
@@ -11,6 +11,8 @@ import {
   keptDigest,
   type KnownVersion,
   pulledVersion,
+  type RunImage,
+  runImages,
   servingVersions,
   takenVersions,
 } from "./core/image_versions.ts";
@@ -113,6 +115,16 @@ export class ImageChoice {
   async keep(application: string, services: readonly Service[]): Promise<void> {
     const { versions } = this.#options;
     await versions.put(application, servingVersions(versions.list(application), services));
+  }
+
+  /** Stores {@linkcode serviceImages} for the time after an application's removal. Needs its lock. */
+  keepServiceImages(application: string, releases: readonly ServiceRelease[]): Promise<void> {
+    return this.#options.versions.putLastRun(application, runImages(releases));
+  }
+
+  /** Returns the images of an application's `releases`, or without any, those that it had until its removal. */
+  serviceImages(application: string, releases: readonly ServiceRelease[]): RunImage[] {
+    return releases.length > 0 ? runImages(releases) : this.#options.versions.lastRun(application);
   }
 
   /**

@@ -1,7 +1,8 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { AppImagesSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type AppImages, AppImagesSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import type { KnownVersion } from "./core/image_versions.ts";
+import type { KnownVersion, RunImage } from "./core/image_versions.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "./core/limits.ts";
 
 export const VERSIONS_PREFIX = "app-images/";
@@ -15,8 +16,21 @@ export class ImageVersionRecords {
   }
 
   list(application: string): KnownVersion[] {
-    const value = this.#records.get(VERSIONS_PREFIX + application)?.value;
-    return value === undefined ? [] : fromBinary(AppImagesSchema, value).versions;
+    return this.#read(application).versions;
+  }
+
+  /** Returns the images that an application had when it was last removed. */
+  lastRun(application: string): RunImage[] {
+    return this.#read(application).lastRun;
+  }
+
+  /** Replaces {@linkcode lastRun}, under the application's lock. */
+  async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
+    if (lastRun.length === 0) return;
+    await this.#write(application, { versions: this.list(application), lastRun }).catch((error) => {
+      // A full quota must not prevent the removal that makes room. The way back to Docker asks if the versions are unknown.
+      if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+    });
   }
 
   get(application: string, imageRef: string): KnownVersion | undefined {
@@ -41,13 +55,27 @@ export class ImageVersionRecords {
     );
     const evicted = unused.slice(MAX_REVISIONS);
     const versions = [...changed, ...others.filter((each) => !evicted.includes(each))].slice(0, MAX_SERVICES);
+    await this.#write(application, { versions, lastRun: this.lastRun(application) });
+    return true;
+  }
+
+  #read(application: string): AppImages {
+    return fromBinary(
+      AppImagesSchema,
+      this.#records.get(VERSIONS_PREFIX + application)?.value ?? new Uint8Array(),
+    );
+  }
+
+  async #write(
+    application: string,
+    images: { versions: KnownVersion[]; lastRun: RunImage[] },
+  ): Promise<void> {
     const isNew = this.#records.get(VERSIONS_PREFIX + application) === undefined;
     await this.#records.put(
       VERSIONS_PREFIX + application,
-      toBinary(AppImagesSchema, create(AppImagesSchema, { versions })),
+      toBinary(AppImagesSchema, create(AppImagesSchema, images)),
     );
     if (isNew) await this.#evict();
-    return true;
   }
 
   /** Keeps the records of at most {@linkcode MAX_APPLICATIONS} removed applications. */

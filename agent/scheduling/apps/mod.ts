@@ -362,6 +362,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       reservePaths: changes("admin", "application"),
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
+      listServiceImages: { role: "admin" },
       listBuilds: { role: "operate", scope: "request" },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,

@@ -70,7 +70,7 @@ async function allOf(blob: OpenBlob): Promise<Uint8Array<ArrayBuffer>> {
 }
 
 /** Throws `invalid` if a digest is malformed. Digests become file names, so this prevents path traversal. */
-function requireDigest(digest: string): void {
+export function requireDigest(digest: string): void {
   if (!isDigest(digest)) {
     throw new RuntimeError(
       "invalid",

@@ -7,6 +7,8 @@ import { CLIENT, isAdmin, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { imageMessage, pullProgress } from "../../workloads/convert.ts";
+import { requireDigest } from "./blob_service.ts";
+import type { Images } from "./images.ts";
 import type { ScopedImages } from "./scoped_images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
@@ -16,10 +18,14 @@ export const MAX_IMAGE_TRANSFERS = 16;
 /** Image operations for clients. */
 export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "list" | "remove">;
 
-/** Returns the service with which clients pull, load, list and remove images. It records which digest each name gets. */
+/** Returns the service with which clients pull, load, save, list and remove images. It records which digest each name gets. */
 export function imageService(
   images: ClientImages,
-  { scoped, audit }: { scoped: Pick<ScopedImages, "load" | "findBlobs">; audit: Pick<Audit, "record"> },
+  { store, scoped, audit }: {
+    store: Pick<Images, "variant" | "save">;
+    scoped: Pick<ScopedImages, "load" | "findBlobs">;
+    audit: Pick<Audit, "record">;
+  },
 ): ServiceImpl<typeof ImageService> {
   const transfers = new Slots("image transfers", MAX_IMAGE_TRANSFERS);
   const recordName = (
@@ -78,6 +84,17 @@ export function imageService(
         digests:
           await (scope ? scoped.findBlobs(digests, { scope, signal }) : images.findBlobs(digests, signal)),
       };
+    },
+    async resolveVariant({ imageRef, digest }, context) {
+      requireDigest(digest);
+      using _slot = transfers.take(slotHolder(context));
+      return await store.variant!(parseImage(imageRef), { digest, signal: context.signal });
+    },
+    async *save({ manifestDigest, name }, context) {
+      requireDigest(manifestDigest);
+      using _slot = transfers.take(slotHolder(context));
+      const options = { name: parseImage(name), signal: context.signal };
+      for await (const data of store.save!(manifestDigest, options)) yield { data };
     },
     async listImages(_request, { signal }) {
       return { images: (await images.list(signal)).map(imageMessage) };

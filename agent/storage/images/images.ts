@@ -26,6 +26,11 @@ export interface Images {
   ): Promise<Image[]>;
   /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
   save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;
+  /** Returns the digests that a version of an image has for this node's platform. Fetches it like {@linkcode ensure}. */
+  variant?(
+    ref: string,
+    options: { digest: string; signal: AbortSignal },
+  ): Promise<{ manifestDigest: string; configDigest: string }>;
   /** Pulls an image unless this node already has it. `digest` selects a version of the image. Checks `signatures`, and keeps them for the start. */
   ensure(
     ref: string,

@@ -107,7 +107,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     garbage,
     peerApis,
     clientApis: [clientApi(ImageService, {
-      methods: imageService(shared, { scoped, audit: options.audit }),
+      methods: imageService(shared, { store: images, scoped, audit: options.audit }),
       access: {
         pull: { ...changes("operate", "imageRef"), stores: "pull the image" },
         load: {
@@ -117,6 +117,8 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
           stores: "load the image",
         },
         findBlobs: { role: "operate", scope: "any" },
+        resolveVariant: changes("admin", "imageRef"),
+        save: changes("admin", "name", "manifestDigest"),
         listImages: READ,
         removeImage: { ...changes("operate", "imageRef"), freesSpace: true },
       },

@@ -1,7 +1,7 @@
 import { CommandError, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import type { Io } from "../../io.ts";
-import { formatLines } from "../../output/mod.ts";
+import { formatLines, printable } from "../../output/mod.ts";
 
 /** A part of the one question that a deployment asks. */
 export interface Paragraph {
@@ -41,4 +41,23 @@ export function textOf(paragraphs: readonly Paragraph[]): string {
   const general = new Set(paragraphs.flatMap(({ general = [] }) => general));
   const markedFirst = [...general].sort((a, b) => Number(b.startsWith("!")) - Number(a.startsWith("!")));
   return paragraphs.map(({ text }) => text).join("") + formatLines(markedFirst);
+}
+
+/** Prints items, and asks despite `--yes`, unless it is a dry run. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
+export async function insist(
+  text: string,
+  { reason, advice, action, isDryRun, io }: {
+    action: string;
+    io: Io;
+    reason: string;
+    advice: string;
+    isDryRun?: boolean;
+  },
+): Promise<void> {
+  await io.err(text);
+  if (isDryRun) return;
+  if (!io.stdinIsTerminal) throw new UsageError(printable(`${action}: ${reason}; ${advice}`, Infinity));
+  if (!await isConfirmed(`Allow the items marked with ! (${reason})?`, io)) {
+    throw new CommandError(`${action}: nothing was changed`);
+  }
 }

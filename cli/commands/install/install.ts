@@ -32,6 +32,7 @@ import { checkReadsData, isSameFile, ownExecutable, readCandidate } from "./exec
 import { entryConfig, type EntryFlags } from "../agent/entry_options.ts";
 import { WARNING } from "../agent/options.ts";
 import { chooseDataDisk, planDataDirectory } from "./data_directory.ts";
+import { checkDockerBarriers } from "./docker_barriers.ts";
 import { checkGivenEntry } from "./entry.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
@@ -195,6 +196,7 @@ export async function uninstall(
       );
     }
   }
+  if (machine.root === "" && Deno.uid() === 0) await checkDockerBarriers(options, io);
   // The path of the file for a data disk does not depend on its mount point.
   const files = installedFiles(options, { dataMount: "/mnt" });
   const steps = planUninstall([...files, ...await networkManagerFiles(machine)], options, {

@@ -61,7 +61,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
   const layout = addLayoutOptions(removal);
   addLocalOptions(removal).option(
     "--force",
-    "uninstall even if workloads are running; they continue without an agent",
+    "uninstall even if workloads run, or projects are blocked in Docker; both stay so",
   )
     .action(async (options) => {
       const { uninstall } = await import("./install.ts");

@@ -205,6 +205,7 @@ case "$*" in
   info*) echo {} ;;
   "volume ls"*) echo ${volume.Name} ;;
   "volume inspect"*) echo '${JSON.stringify([volume])}' ;;
+  compose*) echo '{"services": {}}' ;;
   *inspect*) echo [] ;;
 esac`,
     );

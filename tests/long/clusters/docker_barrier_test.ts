@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { planBarrier } from "../../../cli/commands/apps/docker/writers.ts";
+import { checkDockerBarriers } from "../../../cli/commands/install/docker_barriers.ts";
+import type { Io } from "../../../cli/io.ts";
 import { ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { DockerProject } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
@@ -66,12 +68,14 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
       },
     });
     await assert.rejects(planBarrier(start), /does not answer, and its container shop-db-1 can write/);
+    const { err } = await shop.hypercore(UP, { env: { DOCKER_TLS: "1" } });
+    assert.match(err, /Docker cannot tell which files its containers use/);
   });
 
   await step(t, "Docker cannot start the project from up until down", async () => {
     await shop.compose("stop");
     await cli(UP);
-    await assertBlocked("start", "up --detach", "run --detach db");
+    await assertBlocked("start", "up --detach", "run --rm --detach db");
     await cli(["stop"]);
     await assertBlocked("up --detach");
     await cli(["down"]);
@@ -109,5 +113,54 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
     assert.match(await cli(UP, 1), /docker update --restart=no stray/);
     await docker.ok("update", "--restart=no", "stray");
     await cli(UP);
+  });
+
+  const withVolume = (name: string, settings = "") =>
+    DockerProject.create(name, {
+      agent,
+      docker,
+      files: {
+        "compose.yaml":
+          `services: { db: { image: manager, stop_signal: SIGKILL, volumes: ["data:/data", /cache], ${settings} } }
+volumes: { data: }`,
+      },
+    });
+  const succeeds = async (project: DockerProject, ...args: string[]) => {
+    const { code, err } = await project.hypercore(args);
+    assert.equal(code, 0, err);
+    return err;
+  };
+
+  await step(t, "a project with only volumes is blocked while the cluster has them", async () => {
+    const blog = await withVolume("blog", "network_mode: none");
+    await blog.compose("create");
+    await blog.compose("down");
+    await succeeds(blog, ...UP, "--from-docker");
+    await assert.rejects(blog.compose("up", "--detach"), /already in use/);
+    assert.match(await succeeds(blog, "down"), /blog stays blocked in Docker/);
+    await blog.compose("down");
+    await assert.rejects(blog.compose("up", "--detach"), /already in use/);
+    await succeeds(blog, "down", "--volumes");
+    await blog.compose("up", "--detach");
+  });
+
+  await step(t, "uninstall refuses to leave a barrier, or tells how Docker lifts it", async () => {
+    await cli(["down"]);
+    const wiki = await withVolume("wiki");
+    await wiki.compose("up", "--detach");
+    await wiki.compose("exec", "db", "touch", "/data/page", "/cache/page");
+    await succeeds(wiki, ...UP, "--from-docker");
+    await assert.rejects(wiki.compose("up", "--detach"), /network|already in use/);
+    const printed: string[] = [];
+    const io = fake<Io>({
+      environment: () => wiki.env,
+      err: (text) => Promise.resolve(void printed.push(String(text))),
+    });
+    await assert.rejects(checkDockerBarriers({}, io), /could no longer start wiki; .*--to-docker/);
+    await checkDockerBarriers({ force: true }, io);
+    const { code, out } = await wiki.terminal(printed.join("").match(/^ +docker .*/gm)!.join(" &&\n"));
+    assert.equal(code, 0, out);
+    await wiki.compose("exec", "db", "cat", "/data/page", "/cache/page");
+    await checkDockerBarriers({}, io);
   });
 });

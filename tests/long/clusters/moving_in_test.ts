@@ -85,7 +85,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
       args: [...MOVE, "-p", "other"],
     });
     await assertRefused(/its engine is at ssh:\/\/elsewhere;/, { env: { DOCKER_HOST: "ssh://elsewhere" } });
-    await assertRefused(/Cannot connect to the Docker daemon.*; start Docker$/m, {
+    await assertRefused(/connect to the docker .*; start Docker$/im, {
       env: { DOCKER_HOST: "unix:///none" },
     });
     await assertRefused(/that takes 3 reachable nodes/, { args: [...MOVE, "--copies", "2"] });

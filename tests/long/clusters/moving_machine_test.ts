@@ -1,7 +1,7 @@
 /** Part of `make test-long NAME=clusters`: several projects move in from a real Docker engine together, whatever happens to the command. */
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { TestDocker } from "../../support/docker.ts";
+import { IS_NEWEST_DOCKER, TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { DockerProject, removeKeptVolumes } from "../../e2e/support/docker_project.ts";
@@ -14,6 +14,8 @@ const FETCH = ["exec", "gate/gate", "wget", "-qO-", "my_blog-web-1:8080"];
 const BACK = ["down", "--to-docker", "--yes"];
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
 const SLOW_TO_STOP = `command: [sh, -c, "trap 'sleep 2; exit' TERM; sleep 1d & wait"]`;
+/** Compose 5 no longer prints the label of the placeholder. */
+const BLOCKED_NETWORK = IS_NEWEST_DOCKER ? /configuration-only network/ : /moved to Hypercore/;
 const EDGE = "networks: { edge: { external: true } }";
 const BLOG = `
 services:
@@ -232,7 +234,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     await docker.ok("system", "prune", "--force");
     await docker.ok("network", "create", "edge");
     await assertBlocked(blog, ["up --detach", "run --detach cron", "down", "up --detach"]);
-    await assert.rejects(blog.compose("up", "--detach"), /moved to Hypercore/);
+    await assert.rejects(blog.compose("up", "--detach"), BLOCKED_NETWORK);
   });
 
   await t.step("the owner of shared volumes returns to Docker first, and only it writes them", async () => {
@@ -261,7 +263,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
       });
       await notes.compose("up", "--detach");
       await succeeds(notes, ...ALONE);
-      await assert.rejects(notes.compose("run", "--detach", "web"), /moved to Hypercore/);
+      await assert.rejects(notes.compose("run", "--detach", "web"), BLOCKED_NETWORK);
       await assertBlocked(notes, ["start"]);
       await succeeds(notes, ...BACK);
       await notes.compose("up", "--detach", "--wait");

@@ -118,7 +118,6 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   const inDocker = (script: string) => docker.ok("exec", "shop-db-1", "sh", "-c", script);
 
   await t.step("one command brings the new data back to Docker", async () => {
-    await docker.load(first, "test/db:1");
     await inDb("echo new | tee /data/new /queue/new /state >/uploads/new");
     const [, kept] = /shop_data\/_data is kept at (.*)/.exec(await succeeds(...BACK))!;
     assert.equal(await Deno.readTextFile(`${kept}/log`), "stopped\n");
@@ -127,7 +126,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
       await inDocker("cat /data/new /queue/new /uploads/new /state"),
       "new\nnew\nnew\nnew\nstopped\n",
     );
-    assert.equal(await inDocker("hostname"), `${hostname}\n`);
+    assert.equal(await inDocker("hostname; cat /www/index.html"), `${hostname}\n16`);
     assert.equal(await describeFiles(`${data}/odd`), odd);
     assert.deepEqual(await shop.containers(), ["db running always", "web running on-failure"]);
     await until("Docker serves the port", async () => await page() === "built");

@@ -1,9 +1,28 @@
 /** Which version of an image tag a service runs. See docs/explanations/applications.md. */
 
-import type { ImageVersion, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  ImageVersion,
+  Service,
+  ServiceImage,
+  ServiceRelease,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 
 /** What an application knows about one tag. */
 export type KnownVersion = Omit<ImageVersion, "$typeName">;
+
+/** The version of its image that a service has. */
+export type RunImage = Omit<ServiceImage, "$typeName">;
+
+/** Returns the image of each enabled service whose version is known. Of several releases of a service, the first such one counts. */
+export function runImages(releases: readonly ServiceRelease[]): RunImage[] {
+  const images = new Map<string, RunImage>();
+  for (const { name, template, isDisabled } of releases.map(({ service }) => service!)) {
+    const { imageRef, imageDigest } = template!;
+    const digest = imageDigest || imageRef.split("@").at(1);
+    if (digest && !isDisabled && !images.has(name)) images.set(name, { service: name, imageRef, digest });
+  }
+  return [...images.values()];
+}
 
 /** Reports whether a deployment asks the registry about a service's tag. `policy` is the one that applies; undefined if its image stays. */
 export function isPullDue(

@@ -1,55 +1,43 @@
 /**
- * Keeps a habitual `docker compose up` from starting a second database on an application's real paths or covered folders.
+ * Keeps a habitual `docker compose up` from starting a second instance of an application, on its live files or on Docker's outdated volumes.
  * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
  * names that Compose needs to replace them. network_barrier.ts holds once they are pruned.
  */
 
 import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { findApplication } from "../../../client/names.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import type { Barrier, Journal, LiftedBarrier } from "../journal/changes.ts";
+import type { Barrier, Journal } from "../journal/changes.ts";
 import { isRootOnNode } from "../mounts/root.ts";
-import { type DockerContainer, DockerEngine, type DockerState, isEngineStopped } from "./engine.ts";
-import {
-  blockNetwork,
-  LABEL,
-  networksToBlock,
-  reachesLiveFiles,
-  unblockNetworks,
-} from "./network_barrier.ts";
-import { type DockerProject, labelOf, nameOf, writtenPaths } from "./project.ts";
+import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
+import { blockNetwork, composeConfig, LABEL, networksToBlock, unblockNetworks } from "./network_barrier.ts";
+import { isOfApplication, nameOf } from "./project.ts";
 
 /** Docker's error shows this name. */
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
+/** Image of the placeholders. That of a container may be gone: in the containerd image store, each build deletes it. */
+const IMAGE = "hypercore-placeholder";
 
-/** Returns what to block, lest Docker write to the `live` folders. `project` is what it has of the application. */
+/** Returns what to block of a project. Of `all` containers, `own` are those that must not start again. */
 export async function barrierOf(
   deployment: Pick<Deployment, "project" | "options" | "io">,
-  { live, project, docker }: {
-    live: readonly string[];
-    project?: Pick<DockerProject, "containers">;
-    docker: Pick<DockerState, "containers">;
-  },
+  { own, all }: Record<"own" | "all", readonly DockerContainer[]>,
 ): Promise<Barrier> {
-  const own = project?.containers ?? [];
-  const others = docker.containers.filter(({ Id }) => !own.some((each) => each.Id === Id));
-  const writers = own.filter((each) =>
-    !isBlocked(each) &&
-    writtenPaths([each]).some((path) => reachesLiveFiles(path, live))
-  );
   const application = deployment.project.application.name;
-  const networks = await networksToBlock(deployment, { live, others })
-    .catch(warnUnblocked(application, deployment.io));
-  return {
-    application,
-    writers: writers.map((each) => ({ id: each.Id, name: nameOf(each) })),
-    networks: networks ?? [],
-  };
+  const containers = own.filter((each) => !isBlocked(each)).map(nameOf);
+  const config = await composeConfig(deployment).catch(warnUnblocked(application, deployment.io));
+  if (!config) return { application, containers, networks: [] };
+  // Nothing else stops a service that has no container, and only external networks.
+  const unused = Object.entries(config.services)
+    .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
+    .filter((name) => !all.some((each) => nameOf(each) === name));
+  const others = all.filter(({ Id }) => !own.some((each) => each.Id === Id));
+  return { application, containers: [...containers, ...unused], networks: networksToBlock(config, others) };
 }
 
 export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
@@ -58,38 +46,47 @@ export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
 
 /** Blocks projects. Can be repeated, and reports what it cannot do. */
 export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<void> {
-  for (const { application, writers, networks } of barriers) {
+  for (const { application, containers, networks } of barriers) {
     const owner = { application, engine: DockerEngine.find(io)! };
-    for (const { id, name } of writers) await block(id, { ...owner, name }).catch(warnUnblocked(name, io));
+    await blockContainers(containers, owner).catch(warnUnblocked(application, io));
     for (const name of networks) await blockNetwork(name, owner).catch(warnUnblocked(application, io));
   }
 }
 
-/** Returns a handler for the error that leaves a project or container without its barrier. */
+/** Returns a handler for the error that leaves a project without its barrier. */
 function warnUnblocked(name: string, io: Io): (error: Error) => Promise<void> {
   return ({ message }) =>
-    io.err(formatLines([`warning: Docker may be able to start ${name} on the live files: ${message}`]));
+    io.err(formatLines([`warning: Docker may be able to start ${name} a second time: ${message}`]));
 }
 
-async function block(
-  id: string,
-  { name, application, engine }: { name: string; application: string; engine: DockerEngine },
+/** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
+async function blockContainers(
+  names: readonly string[],
+  { application, engine }: { application: string; engine: DockerEngine },
 ): Promise<void> {
-  const [container] = await engine.inspect("container", [id]);
-  if (container === undefined) return;
-  if (nameOf(container) === name) await engine.change(["rename", id, name + SUFFIX]);
-  // An image that Compose has built would make a placeholder a part of the project.
-  const flags = [
-    `--label=${LABEL}=${application}`,
-    "--label=com.docker.compose.project=",
-    `--entrypoint=/${NETWORK}`,
-  ];
-  // Compose creates the successor of a container under the second name.
-  for (const taken of [name, `${id.slice(0, 12)}_${name}`]) {
-    if ((await engine.inspect("container", [taken])).length > 0) continue;
-    await engine.change(["create", `--name=${taken}`, ...flags, container.Image]);
+  if (names.length === 0) return;
+  const all = await engine.containers();
+  const placeholders = placeholdersIn(all, application);
+  const own = names.flatMap((name) =>
+    all.filter((each) => !placeholders.includes(each) && [name, name + SUFFIX].includes(nameOf(each)))
+      .map((container) => ({ name, container }))
+  );
+  for (const { name, container } of own) {
+    if (!isBlocked(container)) await engine.change(["network", "connect", NETWORK, container.Id]);
+    if (nameOf(container) === name) await engine.change(["rename", container.Id, name + SUFFIX]);
   }
-  await engine.change(["network", "connect", NETWORK, id]);
+  if ((await engine.inspect("image", [IMAGE])).length === 0) await engine.createEmptyImage(IMAGE);
+  // Compose creates the successor of a container under such a name.
+  const successors = own.map(({ name, container }) => `${container.Id.slice(0, 12)}_${name}`);
+  for (const name of new Set([...names, ...successors]).difference(new Set(placeholders.map(nameOf)))) {
+    await engine.change([
+      "create",
+      `--name=${name}`,
+      `--label=${LABEL}=${application}`,
+      IMAGE,
+      `/${NETWORK}`,
+    ]);
+  }
 }
 
 /** Lets Compose create the containers of an application's project, and blocks them again. After a failure, undoing the journal does that. */
@@ -99,7 +96,7 @@ export async function withoutBarrier(
 ): Promise<void> {
   const lifted = {
     application,
-    names: placeholdersIn(await engine.containers(), application).map(nameOf),
+    containers: placeholdersIn(await engine.containers(), application).map(nameOf),
     networks: await engine.networks(`${LABEL}=${application}`),
   };
   await journal.add("liftedBarriers", lifted);
@@ -112,13 +109,11 @@ export async function withoutBarrier(
 
 /** Blocks again what {@linkcode withoutBarrier} has freed, wherever that was interrupted. Throws `CommandError`. */
 export async function restoreBarrier(
-  { application, names, networks }: LiftedBarrier,
+  { application, containers, networks }: Barrier,
   engine: DockerEngine,
 ): Promise<void> {
   await liftBarrier(application, engine);
-  for (const each of await engine.inspect("container", names)) {
-    await block(each.Id, { name: nameOf(each), application, engine });
-  }
+  await blockContainers(containers, { application, engine });
   for (const name of networks) await blockNetwork(name, { application, engine });
 }
 
@@ -127,7 +122,7 @@ function placeholdersIn(containers: readonly DockerContainer[], application: str
 }
 
 /**
- * Lets Docker have the real paths of an application that no longer exists. The barrier of a covered folder stays until that is released.
+ * Lets Docker have the project of an application that no longer exists, unless the cluster has newer data of it than Docker would open.
  * Does nothing unless root calls the agent of this machine, and reports what fails.
  */
 export async function liftUnneededBarrier(
@@ -137,10 +132,20 @@ export async function liftUnneededBarrier(
   const engine = DockerEngine.find(io);
   if (engine === undefined || !isRootOnNode({ options, io })) return;
   try {
-    if ((await new RootAccess(options.dataDir, application).covers()).length > 0) return;
-    if (await findApplication(api, application) === undefined) await liftBarrier(application, engine);
+    if (await findApplication(api, application) !== undefined) return;
+    const { folders } = await api.client(AppService).getFolders({ application });
+    const hasNewerData = (await new RootAccess(options.dataDir, application).covers()).length > 0 ||
+      folders?.origins.some(({ volume, isIncomplete }) =>
+        !isIncomplete && !Object.hasOwn(folders.outdated, volume)
+      );
+    if (!hasNewerData) return await liftBarrier(application, engine);
+    if (!(await engine.labelValues(LABEL)).includes(application)) return;
+    await io.err(
+      `note: ${application} stays blocked in Docker, because the cluster has its data; "hypercore down --to-docker" returns that
+`,
+    );
   } catch (error) {
-    // Compose's error then advises "hypercore down", which tries again.
+    // A later "hypercore down" tries again.
     if (isEngineStopped(error as Error)) return;
     await io.err(formatLines([`warning: Docker may be unable to start ${application}: ${reasonOf(error)}`]));
   }
@@ -156,7 +161,7 @@ export async function liftBarrier(
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
   for (
     const container of containers.filter((each) =>
-      normalizedName(labelOf(each, "project") ?? "") === application ||
+      isOfApplication(each, application) ||
       placeholders.some(({ Name }) => Name + SUFFIX === each.Name)
     )
   ) {

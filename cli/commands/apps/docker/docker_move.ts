@@ -1,12 +1,12 @@
 /** The steps of `deploy --from-docker`, in their order. They only read Docker's volumes and images, and throw {@linkcode CommandError}. */
 
-import { dataPaths } from "../../../../agent/spec/folders.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../mounts/covering.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
+import { isRootOnNode } from "../mounts/root.ts";
 import type { Attempt, Planned } from "../planned.ts";
 import { barrierOf } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
@@ -14,6 +14,7 @@ import { stopProject } from "./containers.ts";
 import type { DockerContainer } from "./engine.ts";
 import { takeImage } from "./images.ts";
 import { actionOf } from "./mod.ts";
+import { unblockCommands } from "./network_barrier.ts";
 import { exposedServices, type MovePlan } from "./plan.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "./project.ts";
@@ -26,17 +27,12 @@ export function isMoving<T extends Planned>(planned: T): planned is T & Moving {
   return planned.move !== undefined;
 }
 
-/** Notes in the journal which folders each move covers, and what keeps Docker from writing to the live files afterwards. */
+/** Notes in the journal which folders each move covers, and what keeps Docker from starting its project afterwards. */
 export async function noteBarriers(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
     const { move: { project, docker }, cover, journal } = each;
-    const live = [
-      ...each.project.application.services.flatMap(({ template }) => dataPaths(template!)),
-      ...each.project.covered.map(({ path }) => path),
-      ...all.flatMap(({ cover }) => pathsOf(cover)),
-    ];
     await journal.add("covers", {
-      ...await barrierOf(each, { live, project, docker }),
+      ...await barrierOf(each, { own: project.containers, all: docker.containers }),
       paths: pathsOf(cover),
     });
   }
@@ -92,12 +88,17 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
 }
 
 /** Tells what the user must change after a move that has succeeded. */
-export function reportMove({ move: { project, copies }, io }: Moving): Promise<void> {
+export function reportMove({ move: { application, project, copies }, options, io }: Moving): Promise<void> {
   const stale = copies.length > 0
     ? ", and its volumes are no longer written; change the backup jobs that read them, and"
     : ";";
   return io.err(formatLines([
     `warning: Docker's project ${project.name} stays stopped${stale} disable whatever starts it with docker compose`,
+    // Only root on a node has "hypercore down --to-docker".
+    ...isRootOnNode({ options, io }) ? [] : [
+      "note: it is blocked there; these commands would start it again, without the data that the cluster has written:",
+      ...unblockCommands(application.name).map((command) => `  ${command}`),
+    ],
   ]));
 }
 

@@ -1,5 +1,7 @@
-import { runCommand } from "../../../../runtime/lib/command.ts";
+import { readdir } from "node:fs/promises";
+import { type CommandRequest, runCommand } from "../../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { ignoreMissing, readIfExists } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
@@ -12,6 +14,9 @@ const ANSWER_MS = 30_000;
 const MAX_ANSWER_BYTES = 64 << 20;
 /** Maximum number of objects in one command line. */
 const MAX_NAMES = 500;
+const EMPTY_TAR = "\0".repeat(1024);
+/** Errors about an object that does not exist. That about a missing socket has "no such file". */
+const MISSING = /no such (object|container|image|volume)|not known/i;
 
 /** All containers and volumes of an engine. */
 export interface DockerState {
@@ -26,6 +31,11 @@ export interface DockerContainer {
   Name: string;
   /** Id of its image. */
   Image: string;
+  /** The manifest of that image for its platform. Only Docker 28 and later report it, with the containerd image store. */
+  ImageManifestDescriptor?: {
+    digest: string;
+    platform?: { os: string; architecture: string; variant?: string };
+  };
   /** `Running` is also true while it is paused or waits for a restart. `StartedAt` is as in RFC 3339. */
   State: { Running: boolean; Paused: boolean; StartedAt: string; Pid?: number; Health?: { Status: string } };
   Config: {
@@ -105,9 +115,20 @@ export class DockerEngine {
     return parse(await this.#run(["info", "--format={{json .}}"]));
   }
 
-  /** Reports whether the engine runs, and lets this user in. */
-  answers(): Promise<boolean> {
-    return this.info().then(() => true, () => false);
+  /** Returns the digest of an image's manifest for a platform such as `linux/amd64`; undefined if it has none, or Docker is too old to tell. */
+  async manifestOf(id: string, platform: string): Promise<string | undefined> {
+    const args = ["image", "inspect", `--platform=${platform}`, "--format={{.Id}}", id];
+    return (await this.#run(args, { harmless: /platform|usage|--help/i })).trim() || undefined;
+  }
+
+  /** Returns the values that a label has on containers and networks, each once. */
+  async labelValues(label: string): Promise<string[]> {
+    const flags = [`--filter=label=${label}`, `--format={{.Label "${label}"}}`];
+    const lists = await Promise.all([
+      this.#run(["ps", "--all", ...flags]),
+      this.#run(["network", "ls", ...flags]),
+    ]);
+    return [...new Set(lists.flatMap((list) => list.split("\n")).filter(Boolean))].sort();
   }
 
   /** Returns the names of the networks with a label, which is `KEY` or `KEY=VALUE`. */
@@ -143,7 +164,7 @@ export class DockerEngine {
     const found: unknown[] = [];
     for (let at = 0; at < names.length; at += MAX_NAMES) {
       const args = [kind, "inspect", "--", ...names.slice(at, at + MAX_NAMES)];
-      found.push(...parse<unknown[]>(await this.#run(args, { harmless: /no such|not known/i })));
+      found.push(...parse<unknown[]>(await this.#run(args, { harmless: MISSING })));
     }
     return found;
   }
@@ -154,6 +175,16 @@ export class DockerEngine {
    */
   async change(args: readonly string[]): Promise<void> {
     await this.#run(args, { isChange: true });
+  }
+
+  /** Loads an image archive. */
+  async load(archive: AsyncIterable<Uint8Array>): Promise<void> {
+    await this.#run(["load", "--quiet"], { isChange: true, stdinStream: archive });
+  }
+
+  /** Creates an image without files. */
+  async createEmptyImage(name: string): Promise<void> {
+    await this.#run(["import", "-", name], { isChange: true, stdin: EMPTY_TAR });
   }
 
   /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. */
@@ -176,13 +207,17 @@ export class DockerEngine {
 
   async #run(
     args: readonly string[],
-    { harmless, isChange = false }: { harmless?: RegExp; isChange?: boolean } = {},
+    { harmless, isChange = false, ...input }: Pick<CommandRequest, "stdin" | "stdinStream"> & {
+      harmless?: RegExp;
+      isChange?: boolean;
+    } = {},
   ): Promise<string> {
     const [program, ...rest] = [...isChange ? ["setsid", "--wait"] : [], "docker", ...args];
     const failure = (reason: string) => new CommandError(`docker ${args[0]}: ${printable(reason, 500)}`);
     const { code, stdout, stderr } = await runCommand({
       program,
       args: rest,
+      ...input,
       env: this.env,
       timeoutMs: isChange ? Infinity : ANSWER_MS,
       maxOutputBytes: MAX_ANSWER_BYTES,
@@ -201,6 +236,18 @@ export function isEngineStopped({ message }: Error): boolean {
   return /(cannot|failed to) connect to the docker/i.test(message);
 }
 
+/** Returns a handler that ignores a stopped engine. For any other error it throws, since containers may run that nobody can see. */
+export function ignoreStopped(action: string): (cause: Error) => undefined {
+  return (cause) => {
+    if (isEngineStopped(cause)) return undefined;
+    throw new CommandError(
+      `${action}: Docker cannot tell which files its containers use (${cause.message}); repair Docker, or stop it`,
+      exitCode.failed,
+      { cause },
+    );
+  };
+}
+
 /** Returns the folder in which this machine's engine stores its data. */
 export function dataRoot(io: Pick<Io, "readTextFile">): string {
   try {
@@ -208,6 +255,15 @@ export function dataRoot(io: Pick<Io, "readTextFile">): string {
   } catch {
     return DEFAULT_ROOT; // most machines have no such file
   }
+}
+
+/** Reads the containers from Docker's disk. They can outlive their engine, or start with it. */
+export async function storedContainers(io: Pick<Io, "readTextFile">): Promise<DockerContainer[]> {
+  const dir = `${dataRoot(io)}/containers`;
+  const ids = await readdir(dir).catch(ignoreMissing) ?? [];
+  const texts = await Promise.all(ids.map((id) => readIfExists(`${dir}/${id}/config.v2.json`)));
+  return texts.flatMap((text) => text ? JSON.parse(text) : [])
+    .map((each) => ({ ...each, Mounts: Object.values(each.MountPoints ?? {}) }));
 }
 
 function parse<T>(json: string): T {

@@ -9,9 +9,9 @@ import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { pushImage, savedImage } from "../../images/send_images.ts";
-import type { DockerEngine, DockerImage } from "./engine.ts";
+import type { DockerContainer, DockerEngine, DockerImage } from "./engine.ts";
 import { containersOf, type Move } from "./choices.ts";
-import { serviceOf } from "./project.ts";
+import { nameOf, serviceOf } from "./project.ts";
 
 /** An image of Docker, and the services that get it. */
 export interface TakenImage {
@@ -23,27 +23,52 @@ export interface TakenImage {
   isBuilt: boolean;
   /** `REPOSITORY@DIGEST` if its registry may have it. */
   version?: string;
+  /** Whether its name leads to another image in Docker by now. */
+  isReplaced: boolean;
 }
 
-/** Returns Docker's images of the services. Omits the services of which Docker has none. */
+/**
+ * Returns Docker's images of the services, without the services of which Docker has none. `otherVersions` has a sentence for each service
+ * that would not get the version that it ran.
+ */
 export async function findImages(
   { application, project }: Move,
   engine: DockerEngine,
-): Promise<TakenImage[]> {
+): Promise<{ images: TakenImage[]; otherVersions: string[] }> {
   const taken = new Map<string, TakenImage>();
+  const otherVersions: string[] = [];
   const built = await engine.builtImages(project.name);
   for (const service of application.services) {
     const { imageRef } = service.template!;
     const reference = parseImageName(imageRef)!;
     const isBuilt = ownerOfImage(reference) !== undefined;
+    const all = containersOf(service, project);
+    const ran = all.filter(({ State }) => State.Running || !all.some((each) => each.State.Running));
     // If the Compose file names another image by now, that counts.
-    const ran = containersOf(service, project).filter(({ Config }) =>
+    const named = ran.filter(({ Config }) =>
       isBuilt || parseImageName(Config.Image)?.name === reference.name
     );
+    const builder = reference.repository.split("/")[1];
+    // A build that has returned from the cluster lacks Compose's labels.
     const names = isBuilt
-      ? built.filter((each) => serviceOf(each) === reference.repository.split("/")[1]).map(({ Id }) => Id)
+      ? [
+        ...named.map(({ Config }) => Config.Image),
+        ...built.filter((each) => serviceOf(each) === builder).map(({ Id }) => Id),
+        `${project.name}-${builder}`,
+      ]
       : [imageRef];
-    const [image] = await engine.inspect("image", [...ran.map(({ Image }) => Image), ...names]);
+    const latest = (await engine.inspect("image", names)).at(0);
+    const image = (await engine.inspect("image", named.map(({ Image }) => Image))).at(0) ?? latest;
+    for (const container of service.isDisabled ? [] : ran) {
+      if (image !== undefined && await hasImage(container, { image, engine })) continue;
+      const reason = !named.includes(container)
+        ? `it ran ${container.Config.Image}, and the Compose files name ${imageRef}`
+        : ran.some(({ Image }) => Image === image?.Id)
+        ? "its containers have different images"
+        : `Docker no longer has the image of ${nameOf(container)}`;
+      otherVersions.push(`${service.name} may get another version than it ran in Docker: ${reason}`);
+      break;
+    }
     if (image === undefined) continue;
     const version = reference.digest !== undefined
       ? imageRef
@@ -56,10 +81,28 @@ export async function findImages(
       image,
       version,
       isBuilt,
+      isReplaced: latest !== undefined && latest.Id !== image.Id,
       services: [...taken.get(key)?.services ?? [], service],
     });
   }
-  return [...taken.values()];
+  // The last image that is pushed under a name keeps it.
+  const images = [...taken.values()].sort((a, b) => Number(b.isReplaced) - Number(a.isReplaced));
+  return { images, otherVersions };
+}
+
+/**
+ * Reports whether a container was made of an image. In the containerd image store, even a build that changes nothing replaces the
+ * image by one with another id, because that covers an attestation with the time of the build.
+ */
+async function hasImage(
+  { Image, ImageManifestDescriptor: manifest }: DockerContainer,
+  { image, engine }: { image: DockerImage; engine: DockerEngine },
+): Promise<boolean> {
+  if (Image === image.Id) return true;
+  if (manifest?.platform === undefined) return false;
+  const { os, architecture, variant } = manifest.platform;
+  return await engine.manifestOf(image.Id, [os, architecture, variant].filter(Boolean).join("/")) ===
+    manifest.digest;
 }
 
 /** Returns the digests of the tags that registries have given Docker, by service name. */
@@ -76,7 +119,7 @@ export function pulledDigests(images: readonly TakenImage[]): Record<string, str
  * all applications, and no longer to the registry. For a pushed image, corrects `digests` and its services. Throws CommandError.
  */
 export async function takeImage(
-  { imageRef, image, services, version, isBuilt }: TakenImage,
+  { imageRef, image, services, version, isBuilt, isReplaced }: TakenImage,
   { digests, ...options }: { digests: Record<string, string>; api: Api; interrupt: Interrupt; io: Io },
 ): Promise<string> {
   const { api, interrupt, io } = options;
@@ -99,6 +142,7 @@ export async function takeImage(
   for (const { name, template } of services) {
     delete digests[name];
     if (isBuilt) template!.imageDigest = pushed.digest;
+    else if (isReplaced) digests[name] = pushed.digest; // another service may push the newer one
   }
   return pushed.name;
 }

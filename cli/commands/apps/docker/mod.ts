@@ -11,9 +11,9 @@ import { GuardedMountSchema, VolumeOriginSchema } from "../../../../proto/gen/hy
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
-import { printable } from "../../../output/mod.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import type { Paragraph } from "../question.ts";
+import { insist, type Paragraph } from "../question.ts";
 import { bindsOf } from "../mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
@@ -49,6 +49,14 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
   const action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });
   const plan = await survey(deployment, { ...joint, kept }).catch(failureOf(deployment));
+  if (plan.otherVersions.length > 0) {
+    await insist(formatLines(plan.otherVersions.map((text) => `! ${text}`)), {
+      ...deployment,
+      action,
+      reason: "--yes changes no version",
+      advice: 'first run the version that you want with "docker compose up -d", or answer at a terminal',
+    });
+  }
   project.builds = project.builds.filter(({ image }) =>
     !plan.images.some(({ imageRef }) => imageRef === image)
   );

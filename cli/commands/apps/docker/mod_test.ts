@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { serveFakeApi } from "../../../testing/fake_api.ts";
 import { runCli } from "../../../testing/run_cli.ts";
+import { DockerEngine } from "./engine.ts";
 
 const COMPOSE = 'services: {db: {image: db, volumes: ["data:/data"]}}\nvolumes: {data: }';
 
@@ -54,6 +55,20 @@ Deno.test("a deployment that has only some of Docker's volumes does not start", 
   const { code, err } = await shop.up("--yes");
   assert.match(err, /the cluster lacks my-shop_b; after "hypercore volume remove" for my-shop_a,/);
   assert.equal(code, 2);
+});
+
+Deno.test("an error of Docker does not count as a Docker without data", async () => {
+  await using shop = await setUp("Error response from daemon: client version 1.41 is too old");
+  const { code, err } = await shop.up("--yes");
+  assert.match(err, /cannot tell whether it has data .*too old.*--no-from-docker/);
+  assert.equal(code, 2);
+  assert.equal((await shop.up("--no-from-docker")).code, 0);
+});
+
+Deno.test("a missing socket does not count as a missing container", async () => {
+  await using shop = await setUp("failed to connect to the docker API: no such file or directory");
+  const engine = DockerEngine.find({ environment: () => ({ PATH: shop.dir }), cwd: () => shop.dir })!;
+  await assert.rejects(engine.inspect("container", ["db"]), /failed to connect/);
 });
 
 Deno.test("a user who may not ask Docker gets a warning, and no move", async () => {

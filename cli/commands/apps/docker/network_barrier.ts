@@ -1,12 +1,9 @@
 /**
  * The part of barrier.ts that outlasts `docker system prune`, and needs no container. Config-only networks take the names of a project's own
- * networks. Compose refuses them for their label, no container can join them, and no prune removes them.
+ * networks. Compose 2 refuses them for their label, no container can join them, and no prune removes them.
  */
 
-import { commonFolder } from "../../../../agent/spec/folders.ts";
-import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { AbortScope } from "../../../../runtime/lib/async.ts";
-import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { composeFlags } from "../../project.ts";
 import type { ProjectSource } from "../deployment.ts";
 import { type DockerContainer, DockerEngine } from "./engine.ts";
@@ -14,38 +11,37 @@ import { labelOf } from "./project.ts";
 
 /** Label of a placeholder, with the name of the application. */
 export const LABEL = "hypercore.moved";
-/** Compose's error shows this. */
+/** The error of Compose 2 shows this. */
 const HINT = "moved to Hypercore: use hypercore up, or hypercore down [--to-docker]";
 /** Time for Compose to read a project, milliseconds. */
 const CONFIG_MS = 30_000;
 
-/** The part of `docker compose config` that a barrier needs. */
-interface ComposeConfig {
-  services: Record<string, { volumes?: { type: string; source: string; read_only?: boolean }[] }>;
+/** The part of `docker compose config` that a move needs. */
+export interface ComposeConfig {
+  name: string;
+  services: Record<string, { image?: string; container_name?: string }>;
   networks?: Record<string, { name: string; external?: boolean }>;
 }
 
-/** Reports whether a mount of `source` has files of one of the `live` folders. Opens none of them. */
-export function reachesLiveFiles(source: string, live: readonly string[]): boolean {
-  if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
-  return !isSystemPath(source) && commonFolder([source], live) !== undefined;
+/** Returns a project as Compose reads it, with all profiles. Throws if Compose cannot. */
+export async function composeConfig({ options, io }: ProjectSource): Promise<ComposeConfig> {
+  const args = [...composeFlags(options, io), "--profile=*", "config", "--format=json"];
+  using scope = new AbortScope([], { timeoutMs: CONFIG_MS });
+  return JSON.parse(await DockerEngine.find(io)!.compose(args, scope.signal));
 }
 
-/**
- * Returns the names of a project's own networks that none of the `others` has joined. Returns none unless it writes to one of
- * the `live` folders. Throws if Compose cannot read the project.
- */
-export async function networksToBlock(
-  source: ProjectSource,
-  { live, others }: { live: readonly string[]; others: readonly DockerContainer[] },
-): Promise<string[]> {
-  if (live.length === 0) return [];
-  const args = [...composeFlags(source.options, source.io), "--profile=*", "config", "--format=json"];
-  using scope = new AbortScope([], { timeoutMs: CONFIG_MS });
-  const config: ComposeConfig = JSON.parse(await DockerEngine.find(source.io)!.compose(args, scope.signal));
-  const writes = Object.values(config.services).flatMap(({ volumes = [] }) => volumes)
-    .some((each) => each.type === "bind" && !each.read_only && reachesLiveFiles(each.source, live));
-  if (!writes) return [];
+/** Returns the shell commands with which Docker alone starts a blocked project, in its folder. */
+export function unblockCommands(application: string): string[] {
+  const filter = `--filter label=${LABEL}=${application}`;
+  return [
+    `docker container prune --force ${filter}`,
+    `docker network ls --quiet ${filter} | xargs -r docker network rm`,
+    "docker compose up -d --force-recreate",
+  ];
+}
+
+/** Returns the names of a project's own networks that none of the `others` has joined. */
+export function networksToBlock(config: ComposeConfig, others: readonly DockerContainer[]): string[] {
   const joined = others.filter((each) => each.State.Running || labelOf(each, "oneoff") !== "True")
     .flatMap(({ NetworkSettings }) => Object.keys(NetworkSettings?.Networks ?? {}));
   return Object.values(config.networks ?? {}).filter(({ name, external }) =>

@@ -8,7 +8,7 @@ import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
-import { dataRoot, type DockerEngine } from "./engine.ts";
+import { dataRoot, type DockerEngine, isEngineStopped } from "./engine.ts";
 import { volumeCopies } from "./choices.ts";
 import { presentVolumes } from "./present.ts";
 import { type DockerProject, projectsIn, projectsNamed, projectsOf, writtenPaths } from "./project.ts";
@@ -40,7 +40,14 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
-    return searchDisk(deployment, error.message);
+    if (isEngineStopped(error) || /permission denied/i.test(error.message)) {
+      return searchDisk(deployment, error.message);
+    }
+    return {
+      text: `Docker cannot tell whether it has data of this project (${error.message})`,
+      command: 'once Docker works, "hypercore up --from-docker"',
+      copies: [],
+    };
   });
   const finding = found && await comparedWithCluster(found, deployment);
   if (finding === undefined) return;

@@ -2,15 +2,14 @@ import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { Deployment } from "../deployment.ts";
 import type { ForeignPath } from "../mounts/folders_to_cover.ts";
-import { DockerEngine } from "./engine.ts";
+import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "./engine.ts";
 import { labelOf, nameOf } from "./project.ts";
 import type { JointMove } from "./survey.ts";
 
-/** Returns the folders of Docker's other projects, and what they and its running containers mount; none if no engine answers. */
-export async function pathsInDocker({ project, io }: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
-  const engine = DockerEngine.find(io);
-  const docker = joint?.docker ?? (await engine?.answers() ? await engine!.state() : undefined);
-  return (docker?.containers ?? []).flatMap((container) => {
+/** Returns the folders of Docker's other projects, and what they and its running containers mount. Throws `CommandError` if Docker fails. */
+export async function pathsInDocker(deployment: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
+  const { project } = deployment;
+  return (joint?.docker.containers ?? await allContainers(deployment)).flatMap((container) => {
     const name = labelOf(container, "oneoff") ? labelOf(container, "project") : undefined;
     if (name ? normalizedName(name) === project.application.name : !container.State.Running) return [];
     const owner = name ? `Docker's project ${name}` : `Docker's container ${nameOf(container)}`;
@@ -20,4 +19,10 @@ export async function pathsInDocker({ project, io }: Deployment, joint?: JointMo
     const folder = name && labelOf(container, "project.working_dir");
     return folder ? [...mounted, { path: realPath(folder), owner }] : mounted;
   });
+}
+
+async function allContainers({ action, io }: Deployment): Promise<DockerContainer[]> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return [];
+  return await engine.containers().catch(ignoreStopped(action)) ?? await storedContainers(io);
 }

@@ -21,6 +21,8 @@ export interface MovePlan extends Move {
   /** Copies that are not made, because the cluster has these external volumes. */
   kept: VolumeCopy[];
   images: TakenImage[];
+  /** A sentence for each service that would not get the version that it ran. */
+  otherVersions: string[];
   /** Set if Docker's containers have user namespaces. */
   idMaps?: IdMaps;
 }
@@ -61,12 +63,14 @@ export function planText(plan: MovePlan): string {
 }
 
 /** Returns the lines for the question that several projects may have in common. */
-export function commonLines({ images }: MovePlan): string[] {
+export function commonLines({ images, otherVersions }: MovePlan): string[] {
   return [
     ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>
       `! copies Docker's image ${imageRef}, under that name for all applications (${formatBytes(image.Size)})`
     ),
-    "The services keep the images and host names that they have in Docker.",
+    `The services keep the ${
+      otherVersions.length > 0 ? "" : "images and "
+    }host names that they have in Docker.`,
   ];
 }
 

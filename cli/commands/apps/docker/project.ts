@@ -70,6 +70,11 @@ export function serviceOf(object: DockerContainer | DockerImage): string {
   return serviceNameOf(labelOf(object, "service") ?? "");
 }
 
+/** Reports whether a container belongs to the project that has an application's name. */
+export function isOfApplication(container: DockerContainer, application: string): boolean {
+  return normalizedName(labelOf(container, "project") ?? "") === application;
+}
+
 export function nameOf({ Name }: DockerContainer): string {
   return Name.replace(/^\//, "");
 }

@@ -104,7 +104,7 @@ export async function survey(
       copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
     ),
     kept: all.filter(({ volume }) => kept.includes(volume)),
-    images: await findImages(move, engine),
+    ...await findImages(move, engine),
     idMaps,
   };
 }

@@ -1,21 +1,19 @@
 /** Keeps Docker and an application from opening the same database, in a real path or a covered folder. */
 
-import { readdir } from "node:fs/promises";
 import { basename } from "node:path";
-import { dataPaths } from "../../../../agent/spec/folders.ts";
-import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { commonFolder, dataPaths } from "../../../../agent/spec/folders.ts";
+import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { ignoreMissing, readIfExists } from "../../../../runtime/lib/files.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { barrierOf, isBlocked, raiseBarriers } from "./barrier.ts";
-import { dataRoot, type DockerContainer, DockerEngine } from "./engine.ts";
-import { LABEL, reachesLiveFiles } from "./network_barrier.ts";
-import { labelOf, nameOf, writtenPaths } from "./project.ts";
+import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "./engine.ts";
+import { LABEL } from "./network_barrier.ts";
+import { isOfApplication, labelOf, nameOf, writtenPaths } from "./project.ts";
 
 /** What root deploys or runs at home. */
 type Start = Pick<Deployment, "project" | "options" | "action" | "io">;
@@ -39,13 +37,14 @@ export async function planBarrier(start: Start): Promise<readonly WrittenPath[]>
 export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
   if (containers === undefined) return;
-  const barrier = await barrierOf(start, {
-    live: written.map(({ path }) => path),
-    project: {
-      containers: containers.filter((each) => isStartedIn(each, start.project) && !each.State.Running),
-    },
-    docker: { containers },
-  });
+  const live = written.map(({ path }) => path);
+  // Another project of the same folder stays free, unless it writes the same files.
+  const own = containers.filter((each) =>
+    isStartedIn(each, start.project) && !each.State.Running &&
+    (isOfApplication(each, start.project.application.name) ||
+      writtenPaths([each]).some((path) => reachesLiveFiles(path, live)))
+  );
+  const barrier = await barrierOf(start, { own, all: containers });
   await raiseBarriers([barrier], start.io);
 }
 
@@ -62,7 +61,7 @@ async function checkContainers(
   const { project, project: { application }, io } = start;
   const engine = DockerEngine.find(io);
   if (engine === undefined || written.length === 0) return undefined;
-  const answer = await askEngine(engine, application.name);
+  const answer = await askEngine(engine, application.name).catch(ignoreStopped(start.action));
   for (const container of answer?.containers ?? await storedContainers(io)) {
     const mayWrite = !isBlocked(container) && (answer === undefined || escapesBarrier(container, project));
     const path = mayWrite ? contestedPath(container, { written, project }) : undefined;
@@ -80,7 +79,7 @@ function contestedPath(
   { written, project }: { written: readonly WrittenPath[]; project: Start["project"] },
 ): string | undefined {
   const sources = writtenPaths([container]).filter((each) => !belongsToNode(each)).map(realPath);
-  const isOwn = normalizedName(labelOf(container, "project") ?? "") === project.application.name;
+  const isOwn = isOfApplication(container, project.application.name);
   return written.find(({ path, image }) =>
     sources.some((source) =>
       reachesLiveFiles(source, [path]) &&
@@ -109,31 +108,24 @@ function refusal(
   return new CommandError(printable(`${action}: ${reason}`, Infinity));
 }
 
+/** Reports whether a mount of `source` has files of one of the `live` folders. Opens none of them. */
+function reachesLiveFiles(source: string, live: readonly string[]): boolean {
+  if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
+  return !isSystemPath(source) && commonFolder([source], live) !== undefined;
+}
+
 function writtenBy({ template }: Service): WrittenPath[] {
   return dataPaths(template!).map((path) => ({ path: realPath(path), image: template!.imageRef }));
 }
 
-/** Returns undefined if the engine does not answer, or is that of another machine. */
+/** Returns undefined if the engine is that of another machine. */
 async function askEngine(engine: DockerEngine, application: string) {
-  try {
-    if (!(await engine.address()).startsWith("unix://")) return undefined;
-    const [containers, placeholders] = await Promise.all([
-      engine.containers(),
-      engine.networks(`${LABEL}=${application}`),
-    ]);
-    return { containers, hasBarrier: placeholders.length > 0 };
-  } catch (error) {
-    if (!(error instanceof CommandError)) throw error;
-  }
-}
-
-/** Reads the containers from Docker's disk. They can outlive their engine, or start with it. */
-async function storedContainers(io: Start["io"]): Promise<DockerContainer[]> {
-  const dir = `${dataRoot(io)}/containers`;
-  const ids = await readdir(dir).catch(ignoreMissing) ?? [];
-  const texts = await Promise.all(ids.map((id) => readIfExists(`${dir}/${id}/config.v2.json`)));
-  return texts.flatMap((text) => text ? JSON.parse(text) : [])
-    .map((each) => ({ ...each, Mounts: Object.values(each.MountPoints ?? {}) }));
+  if (!(await engine.address()).startsWith("unix://")) return undefined;
+  const [containers, placeholders] = await Promise.all([
+    engine.containers(),
+    engine.networks(`${LABEL}=${application}`),
+  ]);
+  return { containers, hasBarrier: placeholders.length > 0 };
 }
 
 function isStartedIn(container: DockerContainer, { folder }: Start["project"]): boolean {

@@ -24,7 +24,7 @@ export interface Changes {
   /** Applications that replace those projects, in the order of their rollouts. */
   takeOvers: BegunTakeOver[];
   /** Set while Compose creates containers for the way back. */
-  liftedBarriers: LiftedBarrier[];
+  liftedBarriers: Barrier[];
   departures: Departure[];
 }
 
@@ -34,13 +34,6 @@ export interface StoppedServices {
   services: string[];
   /** Set once no stop is under way. */
   isSettled?: boolean;
-}
-
-/** The names of the containers and networks that were blocked. */
-export interface LiftedBarrier {
-  application: string;
-  names: string[];
-  networks: string[];
 }
 
 /** A way back to Docker that is about to remove its application. After that it is completed, and not undone. */
@@ -70,10 +63,10 @@ export interface BegunTakeOver {
   isDiscarded?: boolean;
 }
 
-/** What is blocked of a project in Docker: its containers that write to covered folders, and its networks by their names. */
+/** What is blocked of a project in Docker: the names of its containers, which need not exist, and of its networks. */
 export interface Barrier {
   application: string;
-  writers: { id: string; name: string }[];
+  containers: string[];
   networks: string[];
 }
 

@@ -4,11 +4,10 @@ import { mountName } from "../../../../agent/spec/mount_sources.ts";
 import { controlsProject, realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
-import { CommandError, UsageError } from "../../../exit.ts";
-import { isConfirmed } from "../../../input.ts";
-import { formatLines, printable } from "../../../output/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
 import type { Consent } from "../consent.ts";
 import type { Deployment } from "../deployment.ts";
+import { insist } from "../question.ts";
 import { type AtHome, mountedPaths } from "./home.ts";
 import { rootAccess } from "./root.ts";
 
@@ -75,21 +74,4 @@ function mayBeForged(written: readonly string[], deployment: AtHome): boolean {
   };
   const foreign = known.isDeployed ? root.pathsWrittenByOthers() : [];
   return [...written, ...foreign].some((folder) => controlsProject(folder, files));
-}
-
-/** Prints items, and asks unless it is a dry run. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
-async function insist(
-  text: string,
-  { reason, advice, action, isDryRun, io }: Pick<Deployment, "action" | "io"> & {
-    reason: string;
-    advice: string;
-    isDryRun?: boolean;
-  },
-): Promise<void> {
-  await io.err(text);
-  if (isDryRun) return;
-  if (!io.stdinIsTerminal) throw new UsageError(printable(`${action}: ${reason}; ${advice}`, Infinity));
-  if (!await isConfirmed(`Allow the items marked with ! (${reason})?`, io)) {
-    throw new CommandError(`${action}: nothing was changed`);
-  }
 }

@@ -6,7 +6,7 @@ import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_na
 import { composeFlags } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";
-import { DockerEngine, type DockerState, isEngineStopped } from "../docker/engine.ts";
+import { DockerEngine, type DockerState } from "../docker/engine.ts";
 import { projectFolders } from "../docker/notice.ts";
 import {
   type DockerProject,
@@ -30,7 +30,7 @@ type Located = Pick<Leaving, "options" | "io"> & {
 
 /**
  * Returns the folders of Docker's volumes; none if the project has only folders, or the machine has no Docker. Compose creates the containers that are missing, because
- * only a container can have an anonymous volume.
+ * only a container can have an anonymous volume. It replaces those of other images, which a reboot would start.
  */
 export async function volumeDestinations(
   leaving: Leaving & { journal: Journal },
@@ -38,9 +38,10 @@ export async function volumeDestinations(
 ): Promise<Destination[]> {
   const { project: { application: { name: application, services } }, io } = leaving;
   const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
-  if (names.length === 0 || DockerEngine.find(io) === undefined) return [];
-  const { engine, info } = await localEngine(io);
-  const idMaps = idMapsOfEngine(info, io);
+  if (DockerEngine.find(io) === undefined) return [];
+  const { engine, info, docker: before } = await localEngine(io);
+  if (names.length === 0 && !projectOf(before, leaving)?.containers.length) return [];
+  const idMaps = names.length > 0 ? idMapsOfEngine(info, io) : undefined;
   await io.err("creating Docker's containers and volumes\n");
   for (
     const name of names.filter((name) =>
@@ -102,7 +103,7 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
   const docker = await stateOf(leaving);
   const project = projectOf(docker, leaving);
   const engine = DockerEngine.find(leaving.io)!;
-  if (await engine?.answers()) await liftBarrier(leaving.project.application.name, engine);
+  if (engine !== undefined) await liftBarrier(leaving.project.application.name, engine);
   if (project === undefined) return;
   const { services } = JSON.parse(
     await engine.compose([...composeFlags(leaving.options, leaving.io), "config", "--format=json"], signal),
@@ -142,11 +143,7 @@ function policyOf(
 }
 
 async function stateOf({ io }: Located): Promise<DockerState> {
-  const state = await DockerEngine.find(io)?.state().catch((error) => {
-    // Folders need no engine, but one that runs may be using them.
-    if (!isEngineStopped(error)) throw error;
-  });
-  return state ?? { containers: [], volumes: [] };
+  return await DockerEngine.find(io)?.state() ?? { containers: [], volumes: [] };
 }
 
 function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {

@@ -42,6 +42,7 @@ import {
 } from "./copies.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
+import { planImages, type ReturnedImage, returnImages } from "./images.ts";
 import type { Leaving } from "./leaving.ts";
 import { strayEntries } from "./stray_entries.ts";
 import { DockerEngine } from "../docker/engine.ts";
@@ -55,6 +56,12 @@ type Writing = Leaving & {
   graceMs?: number;
   signal: AbortSignal;
 };
+
+/** What returns besides the named volumes. */
+interface Plan {
+  folders: Destination[];
+  images: ReturnedImage[];
+}
 
 /** Runs `hypercore down --to-docker`. */
 export async function toDocker(
@@ -84,9 +91,9 @@ export async function toDocker(
       : new CommandError(`${action}: ${printable(error.message, Infinity)}`);
   };
   await journal.awaitEarlier(name);
-  const { leaving, folders } = await plan({ project, options, action, root, api, io }).catch(fail);
+  const { leaving, ...planned } = await plan({ project, options, action, root, api, io }).catch(fail);
   using interrupt = untilInterrupted(io);
-  await carryOut(folders, {
+  await carryOut(planned, {
     ...leaving,
     application: name,
     journal,
@@ -100,10 +107,10 @@ export async function toDocker(
   return exitCode.ok;
 }
 
-/** Finds the volumes and folders, and asks if need be. Changes nothing. */
+/** Finds the volumes, folders and images, and asks if need be. Changes nothing. */
 async function plan(
   command: Omit<Leaving, "known" | "node" | "nodeId" | "volumes">,
-): Promise<{ leaving: Leaving; folders: Destination[] }> {
+): Promise<Plan & { leaving: Leaving }> {
   const { project, project: { application }, root, api } = command;
   const known = await knownFolders(project, command);
   const { node, nodeId } = known;
@@ -138,9 +145,10 @@ async function plan(
   };
   await requireWholeProject(leaving);
   await requireOwnVolumes(leaving);
+  const images = await planImages(leaving);
   await requireStopped(folders, leaving);
   await confirm({ covered, filled }, leaving);
-  return { leaving, folders };
+  return { leaving, folders, images };
 }
 
 /** Returns the names of the mounted volumes that other applications have returned to Docker. Throws if one still has to. */
@@ -219,13 +227,14 @@ async function confirm(
   else await io.err(text);
 }
 
-async function carryOut(folders: readonly Destination[], writing: Writing): Promise<void> {
+async function carryOut({ folders, images }: Plan, writing: Writing): Promise<void> {
   const { journal, signal } = writing;
   using held = new DisposableStack();
   const copies: PlainCopy[] = [];
   let departure: Departure;
   await journal.begin([writing]);
   try {
+    await returnImages(images, writing);
     const destinations = [...folders, ...await volumeDestinations(writing, signal)];
     await requireStopped(destinations, writing);
     copies.push(...await openCopies(destinations, { ...writing, held }));

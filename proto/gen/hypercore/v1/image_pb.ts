@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/image.proto.
  */
 export const file_hypercore_v1_image: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvaW1hZ2UucHJvdG8SDGh5cGVyY29yZS52MSJAChBQdWxsSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIZChFyZXF1aXJlc19yZWdpc3RyeRgCIAEoCCJvCg5QdWxsSW1hZ2VFdmVudBIuCghwcm9ncmVzcxgBIAEoCzIaLmh5cGVyY29yZS52MS5QdWxsUHJvZ3Jlc3NIABIkCgVpbWFnZRgCIAEoCzITLmh5cGVyY29yZS52MS5JbWFnZUgAQgcKBWV2ZW50ImwKDFB1bGxQcm9ncmVzcxIOCgZkaWdlc3QYASABKAkSDgoGc3RhdHVzGAIgASgJEg0KBWJ5dGVzGAMgASgEEhMKC3RvdGFsX2J5dGVzGAQgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYBSABKAQiLgoQTG9hZEltYWdlUmVxdWVzdBIMCgRkYXRhGAEgASgMEgwKBG5hbWUYAiABKAkiOAoRTG9hZEltYWdlUmVzcG9uc2USIwoGaW1hZ2VzGAEgAygLMhMuaHlwZXJjb3JlLnYxLkltYWdlIigKFUZpbmRJbWFnZUJsb2JzUmVxdWVzdBIPCgdkaWdlc3RzGAEgAygJIikKFkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USDwoHZGlnZXN0cxgBIAMoCSITChFMaXN0SW1hZ2VzUmVxdWVzdCI5ChJMaXN0SW1hZ2VzUmVzcG9uc2USIwoGaW1hZ2VzGAEgAygLMhMuaHlwZXJjb3JlLnYxLkltYWdlIicKElJlbW92ZUltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkiFQoTUmVtb3ZlSW1hZ2VSZXNwb25zZSJiCgVJbWFnZRIMCgRuYW1lGAEgASgJEg4KBmRpZ2VzdBgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEAoIcGxhdGZvcm0YBSABKAkifQoLSW1hZ2VSZWNvcmQSDAoEbmFtZRgBIAEoCRIOCgZkaWdlc3QYAiABKAkSDwoHbm9kZV9pZBgDIAEoCRIRCglub2RlX25hbWUYBCABKAkSGgoNaXNfZnJvbV9hZG1pbhgFIAEoCEgAiAEBQhAKDl9pc19mcm9tX2FkbWluMp4DCgxJbWFnZVNlcnZpY2USRgoEUHVsbBIeLmh5cGVyY29yZS52MS5QdWxsSW1hZ2VSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlB1bGxJbWFnZUV2ZW50MAESSQoETG9hZBIeLmh5cGVyY29yZS52MS5Mb2FkSW1hZ2VSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxvYWRJbWFnZVJlc3BvbnNlKAESVgoJRmluZEJsb2JzEiMuaHlwZXJjb3JlLnYxLkZpbmRJbWFnZUJsb2JzUmVxdWVzdBokLmh5cGVyY29yZS52MS5GaW5kSW1hZ2VCbG9ic1Jlc3BvbnNlEk8KCkxpc3RJbWFnZXMSHy5oeXBlcmNvcmUudjEuTGlzdEltYWdlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEltYWdlc1Jlc3BvbnNlElIKC1JlbW92ZUltYWdlEiAuaHlwZXJjb3JlLnYxLlJlbW92ZUltYWdlUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW1vdmVJbWFnZVJlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvaW1hZ2UucHJvdG8SDGh5cGVyY29yZS52MSJAChBQdWxsSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIZChFyZXF1aXJlc19yZWdpc3RyeRgCIAEoCCJvCg5QdWxsSW1hZ2VFdmVudBIuCghwcm9ncmVzcxgBIAEoCzIaLmh5cGVyY29yZS52MS5QdWxsUHJvZ3Jlc3NIABIkCgVpbWFnZRgCIAEoCzITLmh5cGVyY29yZS52MS5JbWFnZUgAQgcKBWV2ZW50ImwKDFB1bGxQcm9ncmVzcxIOCgZkaWdlc3QYASABKAkSDgoGc3RhdHVzGAIgASgJEg0KBWJ5dGVzGAMgASgEEhMKC3RvdGFsX2J5dGVzGAQgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYBSABKAQiLgoQTG9hZEltYWdlUmVxdWVzdBIMCgRkYXRhGAEgASgMEgwKBG5hbWUYAiABKAkiOAoRTG9hZEltYWdlUmVzcG9uc2USIwoGaW1hZ2VzGAEgAygLMhMuaHlwZXJjb3JlLnYxLkltYWdlIigKFUZpbmRJbWFnZUJsb2JzUmVxdWVzdBIPCgdkaWdlc3RzGAEgAygJIikKFkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USDwoHZGlnZXN0cxgBIAMoCSI6ChVSZXNvbHZlVmFyaWFudFJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEg4KBmRpZ2VzdBgCIAEoCSI+CgxJbWFnZVZhcmlhbnQSFwoPbWFuaWZlc3RfZGlnZXN0GAEgASgJEhUKDWNvbmZpZ19kaWdlc3QYAiABKAkiOQoQU2F2ZUltYWdlUmVxdWVzdBIXCg9tYW5pZmVzdF9kaWdlc3QYASABKAkSDAoEbmFtZRgCIAEoCSIhChFTYXZlSW1hZ2VSZXNwb25zZRIMCgRkYXRhGAEgASgMIhMKEUxpc3RJbWFnZXNSZXF1ZXN0IjkKEkxpc3RJbWFnZXNSZXNwb25zZRIjCgZpbWFnZXMYASADKAsyEy5oeXBlcmNvcmUudjEuSW1hZ2UiJwoSUmVtb3ZlSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCSIVChNSZW1vdmVJbWFnZVJlc3BvbnNlImIKBUltYWdlEgwKBG5hbWUYASABKAkSDgoGZGlnZXN0GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghwbGF0Zm9ybRgFIAEoCSJ9CgtJbWFnZVJlY29yZBIMCgRuYW1lGAEgASgJEg4KBmRpZ2VzdBgCIAEoCRIPCgdub2RlX2lkGAMgASgJEhEKCW5vZGVfbmFtZRgEIAEoCRIaCg1pc19mcm9tX2FkbWluGAUgASgISACIAQFCEAoOX2lzX2Zyb21fYWRtaW4yvAQKDEltYWdlU2VydmljZRJGCgRQdWxsEh4uaHlwZXJjb3JlLnYxLlB1bGxJbWFnZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUHVsbEltYWdlRXZlbnQwARJJCgRMb2FkEh4uaHlwZXJjb3JlLnYxLkxvYWRJbWFnZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuTG9hZEltYWdlUmVzcG9uc2UoARJWCglGaW5kQmxvYnMSIy5oeXBlcmNvcmUudjEuRmluZEltYWdlQmxvYnNSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USUQoOUmVzb2x2ZVZhcmlhbnQSIy5oeXBlcmNvcmUudjEuUmVzb2x2ZVZhcmlhbnRSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkltYWdlVmFyaWFudBJJCgRTYXZlEh4uaHlwZXJjb3JlLnYxLlNhdmVJbWFnZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2F2ZUltYWdlUmVzcG9uc2UwARJPCgpMaXN0SW1hZ2VzEh8uaHlwZXJjb3JlLnYxLkxpc3RJbWFnZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RJbWFnZXNSZXNwb25zZRJSCgtSZW1vdmVJbWFnZRIgLmh5cGVyY29yZS52MS5SZW1vdmVJbWFnZVJlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVtb3ZlSW1hZ2VSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.PullImageRequest
@@ -184,6 +184,95 @@ export const FindImageBlobsResponseSchema: GenMessage<FindImageBlobsResponse> = 
   messageDesc(file_hypercore_v1_image, 6);
 
 /**
+ * @generated from message hypercore.v1.ResolveVariantRequest
+ */
+export type ResolveVariantRequest = Message<"hypercore.v1.ResolveVariantRequest"> & {
+  /**
+   * @generated from field: string image_ref = 1;
+   */
+  imageRef: string;
+
+  /**
+   * Of its index or manifest.
+   *
+   * @generated from field: string digest = 2;
+   */
+  digest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ResolveVariantRequest.
+ * Use `create(ResolveVariantRequestSchema)` to create a new message.
+ */
+export const ResolveVariantRequestSchema: GenMessage<ResolveVariantRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 7);
+
+/**
+ * An image for one platform.
+ *
+ * @generated from message hypercore.v1.ImageVariant
+ */
+export type ImageVariant = Message<"hypercore.v1.ImageVariant"> & {
+  /**
+   * @generated from field: string manifest_digest = 1;
+   */
+  manifestDigest: string;
+
+  /**
+   * @generated from field: string config_digest = 2;
+   */
+  configDigest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ImageVariant.
+ * Use `create(ImageVariantSchema)` to create a new message.
+ */
+export const ImageVariantSchema: GenMessage<ImageVariant> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 8);
+
+/**
+ * @generated from message hypercore.v1.SaveImageRequest
+ */
+export type SaveImageRequest = Message<"hypercore.v1.SaveImageRequest"> & {
+  /**
+   * @generated from field: string manifest_digest = 1;
+   */
+  manifestDigest: string;
+
+  /**
+   * The name that it has in the archive.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SaveImageRequest.
+ * Use `create(SaveImageRequestSchema)` to create a new message.
+ */
+export const SaveImageRequestSchema: GenMessage<SaveImageRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 9);
+
+/**
+ * @generated from message hypercore.v1.SaveImageResponse
+ */
+export type SaveImageResponse = Message<"hypercore.v1.SaveImageResponse"> & {
+  /**
+   * @generated from field: bytes data = 1;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.SaveImageResponse.
+ * Use `create(SaveImageResponseSchema)` to create a new message.
+ */
+export const SaveImageResponseSchema: GenMessage<SaveImageResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 10);
+
+/**
  * @generated from message hypercore.v1.ListImagesRequest
  */
 export type ListImagesRequest = Message<"hypercore.v1.ListImagesRequest"> & {
@@ -194,7 +283,7 @@ export type ListImagesRequest = Message<"hypercore.v1.ListImagesRequest"> & {
  * Use `create(ListImagesRequestSchema)` to create a new message.
  */
 export const ListImagesRequestSchema: GenMessage<ListImagesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 7);
+  messageDesc(file_hypercore_v1_image, 11);
 
 /**
  * @generated from message hypercore.v1.ListImagesResponse
@@ -211,7 +300,7 @@ export type ListImagesResponse = Message<"hypercore.v1.ListImagesResponse"> & {
  * Use `create(ListImagesResponseSchema)` to create a new message.
  */
 export const ListImagesResponseSchema: GenMessage<ListImagesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 8);
+  messageDesc(file_hypercore_v1_image, 12);
 
 /**
  * @generated from message hypercore.v1.RemoveImageRequest
@@ -228,7 +317,7 @@ export type RemoveImageRequest = Message<"hypercore.v1.RemoveImageRequest"> & {
  * Use `create(RemoveImageRequestSchema)` to create a new message.
  */
 export const RemoveImageRequestSchema: GenMessage<RemoveImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 9);
+  messageDesc(file_hypercore_v1_image, 13);
 
 /**
  * @generated from message hypercore.v1.RemoveImageResponse
@@ -241,7 +330,7 @@ export type RemoveImageResponse = Message<"hypercore.v1.RemoveImageResponse"> & 
  * Use `create(RemoveImageResponseSchema)` to create a new message.
  */
 export const RemoveImageResponseSchema: GenMessage<RemoveImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 10);
+  messageDesc(file_hypercore_v1_image, 14);
 
 /**
  * @generated from message hypercore.v1.Image
@@ -282,7 +371,7 @@ export type Image = Message<"hypercore.v1.Image"> & {
  * Use `create(ImageSchema)` to create a new message.
  */
 export const ImageSchema: GenMessage<Image> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 11);
+  messageDesc(file_hypercore_v1_image, 15);
 
 /**
  * Value of the record image/SHA256, where SHA256 is the digest of the image's complete name. Written by image load.
@@ -325,7 +414,7 @@ export type ImageRecord = Message<"hypercore.v1.ImageRecord"> & {
  * Use `create(ImageRecordSchema)` to create a new message.
  */
 export const ImageRecordSchema: GenMessage<ImageRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 12);
+  messageDesc(file_hypercore_v1_image, 16);
 
 /**
  * Images of this node. Implemented in agent/storage/images/image_service.ts.
@@ -361,6 +450,26 @@ export const ImageService: GenService<{
     methodKind: "unary";
     input: typeof FindImageBlobsRequestSchema;
     output: typeof FindImageBlobsResponseSchema;
+  },
+  /**
+   * Returns what a version of an image is on this node's platform. The node fetches it if need be.
+   *
+   * @generated from rpc hypercore.v1.ImageService.ResolveVariant
+   */
+  resolveVariant: {
+    methodKind: "unary";
+    input: typeof ResolveVariantRequestSchema;
+    output: typeof ImageVariantSchema;
+  },
+  /**
+   * Returns a variant as a tar archive that "docker load" accepts, in chunks.
+   *
+   * @generated from rpc hypercore.v1.ImageService.Save
+   */
+  save: {
+    methodKind: "server_streaming";
+    input: typeof SaveImageRequestSchema;
+    output: typeof SaveImageResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.ImageService.ListImages

@@ -1,0 +1,30 @@
+import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { formatLines, printable } from "../../output/mod.ts";
+import { DockerEngine } from "../apps/docker/engine.ts";
+import { LABEL, unblockCommands } from "../apps/docker/network_barrier.ts";
+
+/**
+ * Throws {@linkcode CommandError} if `uninstall` would leave projects blocked in Docker, unless it is forced. Prints how Docker alone
+ * frees them. It lifts no barrier: the data of the cluster is newer, and its workloads may go on.
+ */
+export async function checkDockerBarriers({ force }: { force?: true }, io: Io): Promise<void> {
+  const advise = (state: string, application: string) =>
+    io.err(formatLines([
+      `warning: ${state}. Once it no longer runs in the cluster, these commands in its folder start it in Docker, with the volumes and images of the day on which it moved in:`,
+      ...unblockCommands(application).map((command) => `  ${command}`),
+    ]));
+  const blocked =
+    await DockerEngine.find(io)?.labelValues(LABEL).catch(({ message }) =>
+      advise(`Docker cannot tell whether a project is blocked in it (${message})`, "NAME")
+    ) ?? [];
+  if (blocked.length > 0 && !force) {
+    throw new CommandError(
+      `Cannot uninstall: Docker could no longer start ${
+        printable(blocked.join(", "), Infinity)
+      }; first run ` +
+        '"hypercore down --to-docker" in each project\'s folder, or add --force if Docker does not need their present data',
+    );
+  }
+  for (const application of blocked) await advise(`${application} stays blocked in Docker`, application);
+}

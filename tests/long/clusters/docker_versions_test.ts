@@ -1,0 +1,106 @@
+/** Part of `make test-long NAME=clusters`: a project keeps its versions on the way from a real Docker engine and back. */
+import assert from "node:assert/strict";
+import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { IS_NEWEST_DOCKER, TestDocker } from "../../support/docker.ts";
+import { busyboxImage } from "../../support/images.ts";
+
+const MOVE = ["up", "--from-docker", "--yes"];
+const BACK = ["down", "--to-docker", "--yes"];
+const QUICK = 'stop_signal: SIGKILL, healthcheck: { test: "true", interval: 1s }';
+const READ = ["cat", "/www/index.html"];
+
+async function cli(project: DockerProject, args: string[], { code = 0, env = {} } = {}): Promise<string> {
+  const outcome = await project.hypercore(args, { env });
+  assert.equal(outcome.code, code, outcome.out + outcome.err);
+  assert.doesNotMatch(outcome.err, /Docker may be/);
+  return outcome.err;
+}
+
+Deno.test("a move takes the version that ran, in both directions", async (t) => {
+  await using agent = await LiveAgent.start();
+  await using docker = await TestDocker.start(agent.host);
+  const create = (name: string, compose: string, files = {}) =>
+    DockerProject.create(name, { agent, docker, files: { "compose.yaml": compose, ...files } });
+  const version = (text: string) => busyboxImage({ text });
+  await docker.load(version("base"), "test/base:1");
+
+  const site = await create("site", `services: { web: { build: ., ${QUICK} } }`, {
+    Dockerfile: "FROM test/base:1\nCOPY page /www/index.html\n",
+    page: "1",
+  });
+  const edit = (text: string) => Deno.writeTextFile(`${site.dir}/page`, text);
+
+  await t.step("a build that never ran does not move in", async () => {
+    await site.compose("up", "--detach", "--build");
+    await edit("unreleased");
+    await site.compose("build");
+    if (IS_NEWEST_DOCKER) {
+      assert.match(
+        await cli(site, MOVE, { code: 2 }),
+        /no longer has the image of site-web-1\n.*--yes changes no version/,
+      );
+      assert.deepEqual(await site.containers(), ["web running no"]);
+      // From the cache, this builds the same version under a new id.
+      await edit("1");
+      await site.compose("build");
+    }
+    await cli(site, MOVE);
+    assert.equal(await agent.ok("exec", "site/web", ...READ), "1");
+    await assert.rejects(site.compose("start"), /network/);
+  });
+
+  await t.step("a later build returns, also to the container that Docker has kept", async () => {
+    await edit("2");
+    await cli(site, ["up", "--build", "--yes"]);
+    await edit("unreleased");
+    await docker.ok("image", "prune", "--all", "--force");
+    await cli(site, BACK);
+    await site.compose("up", "--detach", "--no-recreate");
+    assert.equal(await site.compose("exec", "web", ...READ), "2");
+  });
+
+  const db = `{ image: "test/db:\${TAG:-stable}", ${QUICK}, volumes: ["data:/data"] }`;
+  const shop = await create("shop", `services: { db: ${db}, old: ${db} }\nvolumes: { data: }`);
+
+  await t.step("services keep their versions of one tag, and another tag needs an answer", async () => {
+    await docker.load(version("15"), "test/db:stable");
+    await shop.compose("up", "--detach", "old");
+    await docker.load(version("16"), "test/db:stable");
+    await shop.compose("up", "--detach", "db");
+    assert.match(
+      await cli(shop, MOVE, { code: 2, env: { TAG: "next" } }),
+      /it ran test\/db:stable, and .* name test\/db:next/,
+    );
+    await cli(shop, MOVE);
+    assert.equal(await agent.ok("exec", "shop/old", ...READ), "15");
+    assert.equal(await agent.ok("exec", "shop/db", ...READ), "16");
+  });
+
+  await t.step("the way back asks where Docker cannot get the version", async () => {
+    assert.match(await cli(shop, BACK, { code: 2 }), /another service ran another version/);
+    await agent.load(version("17"), "test/db:stable");
+    await cli(shop, ["up", "--yes"]);
+    const { out } = await shop.terminal(`export TAG=next; hypercore ${BACK.join(" ")}`, [{
+      after: /Allow the items/,
+      type: "n\r",
+    }]);
+    assert.match(out, /name\s+test\/db:next[^]*nothing was changed/);
+    const other = await create("other", `services: { db: ${db} }\nvolumes: { data: }`);
+    await other.compose("create");
+    assert.match(await cli(shop, BACK, { code: 2 }), /stays so for its container other-db-1/);
+    await other.compose("down");
+  });
+
+  await t.step("an update returns also after down, and a repetition undoes no later one", async () => {
+    await cli(shop, ["down"]);
+    await cli(shop, BACK);
+    await shop.compose("up", "--detach");
+    assert.equal(await shop.compose("exec", "db", ...READ), "17");
+    await shop.compose("stop");
+    await docker.load(version("18"), "test/db:stable");
+    await cli(shop, BACK);
+    await shop.compose("up", "--detach");
+    assert.equal(await shop.compose("exec", "db", ...READ), "18");
+  });
+});
