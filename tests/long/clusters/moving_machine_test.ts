@@ -324,6 +324,7 @@ volumes: { rows: }`;
     async () => {
       await agent.ok("node", "allow", "host-network");
       await hub.compose("up", "--detach");
+      await hub.compose("exec", "hub", "cp", "/data/a", "/rows/a");
       const args = ALONE;
       const { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
       assert.match(err, /Docker runs .* again[^]*which is kept in .*hub_rows-\d{8}-\d{6}/);
@@ -347,7 +348,7 @@ volumes: { rows: }`;
 
   await t.step("a way back that is killed during a slow stop starts all services again", async () => {
     const web =
-      `{ image: test/box:1, stop_signal: SIGTERM, stop_grace_period: 8s, command: [sh, -c, "trap 'echo ending' TERM; while :; do sleep 0.1; done"] }`;
+      `{ image: test/box:1, stop_signal: SIGTERM, stop_grace_period: 8s, command: [sh, -c, "trap 'echo ending' TERM; rm -f /first-run; while :; do sleep 0.1; done"] }`;
     const slow = await create("slow", { "compose.yaml": `services: { web: ${web} }` });
     await succeeds(slow, "up", "--yes");
     await agent.ok("exec", "slow/web", "touch", "/first-run");
