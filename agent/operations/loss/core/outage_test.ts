@@ -30,7 +30,7 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
     [/^serves/, (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" })]],
     [/^switches: starting on n3$/, (s) => web(s, {}, { nodeId: "n3", formerNodeId: "n1" })],
     [/^waits: .* restart policy is "no"$/, (s) => web(s, { restart: "no" })],
-    [/^waits: .* no other node has .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
+    [/^waits: .* no other node has 2048 MiB left for it$/, (s) => web(s, { memory: 2048 })],
     [
       /^waits: .* 1 of 3 members are not a majority$/,
       (s) => [web(s), s.set(["n2"], { life: "unreachable" })],
