@@ -34,6 +34,8 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
 
 /** Settings of Go's runtime, with which restic leaves CPU time and memory to the workloads. */
 export const FRUGAL_ENV = { GOMAXPROCS: "2", GOGC: "20" };
+/** `restic init` times several key derivations of 32 MiB each. With this, Go frees one before the next. Large backups need more. */
+const INIT_ENV = { GOMEMLIMIT: "40MiB" };
 /** Reason of a failure if another program than the agent has killed restic. */
 export const KILLED = "restic was killed, probably because this node's memory was full";
 
@@ -139,6 +141,7 @@ export class Restic {
         RESTIC_PASSWORD: options.password,
         RESTIC_CACHE_DIR: cache,
         ...FRUGAL_ENV,
+        ...args[0] === "init" && INIT_ENV,
         ...watch && STATUS_ENV,
       },
       ...watch,
