@@ -24,8 +24,15 @@ export async function agentsBench(): Promise<string> {
   if (!now || !before) return "Not measured: HYPERCORE_BUNDLE and HYPERCORE_BEFORE must name two bundles.";
   const rounds = Number(Deno.env.get("ROUNDS") ?? ROUNDS);
   await using stack = new AsyncDisposableStack();
-  const builds = [await start(before, stack), await start(now, stack)];
-  const row = async (name: string, turns: number, measure: (build: Build) => Promise<number>) => {
+  const earlier = await start(before, stack, { workers: 2 });
+  const present = await start(now, stack, { workers: 2 });
+  const withOneWorker = await start(now, stack, { workers: 1 });
+  const row = async (
+    name: string,
+    measure: (build: Build) => Promise<number>,
+    { turns = rounds, build = present } = {},
+  ) => {
+    const builds = [earlier, build];
     const values: number[][] = [[], []];
     // The first turn warms up.
     for (let turn = 0; turn <= turns; turn++) {
@@ -36,16 +43,21 @@ export async function agentsBench(): Promise<string> {
   };
   return [
     `${machineFacts()}; medians of up to ${rounds} turns\n\n| | before | now | ÷ before |\n|---|---|---|---|`,
-    await row("requests per second", rounds, requestsPerSecond),
-    await row("`deploy` of a changed service, ms", rounds, deployMs),
-    await row("start of agent and proxy, ms", Math.ceil(rounds / 3), startMs),
+    await row("requests per second", requestsPerSecond),
+    await row("the same, now with one worker", requestsPerSecond, { build: withOneWorker }),
+    await row("`deploy` of a changed service, ms", deployMs),
+    await row("start of agent and proxy, ms", startMs, { turns: Math.ceil(rounds / 3) }),
   ].join("\n");
 }
 
 /** Starts an agent with one site. */
-async function start(bundle: string, stack: AsyncDisposableStack): Promise<Build> {
+async function start(
+  bundle: string,
+  stack: AsyncDisposableStack,
+  { workers }: { workers: number },
+): Promise<Build> {
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const flags = ["--proxy-workers", "2", "--cluster-base-url", "test"];
+  const flags = ["--proxy-workers", `${workers}`, "--cluster-base-url", "test"];
   const agent = stack.use(await startBenchAgent({ bundle, flags }));
   const id = await agent.spawn("--name", "app", "--image", BENCH_IMAGE, "--ports", "80:81");
   // BusyBox's server would be slower than the proxy.
