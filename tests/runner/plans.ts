@@ -19,7 +19,7 @@ export function systemGroups(files: readonly string[]): string[][] {
     test: (file: string) => /_e2e_/.test(file) && Deno.readTextFileSync(file).includes("sharedAgent"),
   };
   return divide(files.toReversed(), [
-    [/\/(site\/story|cluster_workloads|trust_cluster|microvm)_e2e/, 1],
+    [/\/(site\/story|trust_cluster|microvm)_e2e/, 1],
     [/^tests\/interop\//, 3],
     [/^tests\/cluster\//, 5],
     [sharesAgent, 4],

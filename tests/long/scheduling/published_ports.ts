@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { TestLan } from "../../support/lan.ts";
-import type { LiveCluster } from "../support/live_cluster.ts";
+import type { LiveCluster } from "../../e2e/support/live_cluster.ts";
 
 /** A service on n3 that echoes at port 7, and answers at port 25 with the addresses of its connections. */
 const COMPOSE = `

@@ -1,4 +1,4 @@
-import { listedMembers } from "../support/listed.ts";
+import { listedMembers } from "../../e2e/support/listed.ts";
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
@@ -9,13 +9,13 @@ import {
   streamedUp,
   talkWebSocket,
   upgraded,
-} from "../support/echo_workload.ts";
-import { fakeSystemd } from "../support/fake_systemd.ts";
-import type { LiveAgent } from "../support/live_agent.ts";
-import { findOn, listOn, LiveCluster, memberOf, step } from "../support/live_cluster.ts";
-import { Load } from "../support/load.ts";
+} from "../../e2e/support/echo_workload.ts";
+import { fakeSystemd } from "../../e2e/support/fake_systemd.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { findOn, listOn, LiveCluster, memberOf, step } from "../../e2e/support/live_cluster.ts";
+import { Load } from "../../e2e/support/load.ts";
 import { checkPublishedPorts } from "./published_ports.ts";
-import { type Refusal, refuses } from "./refusals.ts";
+import { type Refusal, refuses } from "../../e2e/members/refusals.ts";
 
 /** An application with a service on every node, and one whose image only a single node needs. */
 const SHOP = `
