@@ -5,7 +5,8 @@ import type { ComposeApplication } from "../../compose/types.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { DeployOptions, ProjectSource } from "./deployment.ts";
-import { liftUnneededBarrier } from "./docker/barrier.ts";
+import { hasBarrier, liftUnneededBarrier } from "./docker/barrier.ts";
+import { confirmFormerVersions } from "./docker/versions.ts";
 import { barDocker, planBarrier } from "./docker/writers.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { checkChoices } from "./mounts/kept.ts";
@@ -53,8 +54,11 @@ export async function deployProject(
     await confirm(plans, own);
     await using afterwards = new AsyncDisposableStack();
     if (unbarred.length > 0 && !own.isDryRun) {
+      // A deployment that is refused takes back its own barrier, but not that of an earlier one.
+      const hasRun = own.known.isDeployed || await hasBarrier(project.application.name, own.io);
+      if (!hasRun) await confirmFormerVersions(own);
       await barDocker(unbarred, own);
-      afterwards.defer(() => liftUnneededBarrier(project.application.name, own));
+      afterwards.defer(() => liftUnneededBarrier(project.application.name, { ...own, hasRun }));
     }
     if (!own.isDryRun) afterwards.defer(() => reportCovers(plans).catch(warn(own.io)));
     const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans, journal));

@@ -8,7 +8,7 @@ import { ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { DockerProject } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { step } from "../../e2e/support/live_cluster.ts";
-import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
+import { BASE_IMAGE } from "../../faults/confirmed_writes.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { fake } from "../../support/fake.ts";
 import { busyboxImage } from "../../support/images.ts";
@@ -22,7 +22,7 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage(), BASE_IMAGE);
   await docker.ok("tag", BASE_IMAGE, "manager");
-  await loadBaseImage(agent);
+  await agent.load(busyboxImage(), BASE_IMAGE);
   const shop = await DockerProject.create("stacks/shop", {
     agent,
     docker,
@@ -62,6 +62,7 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
           services: [{ template: { mounts: [{ type: "bind", source: `${shop.dir}/data` }] } }],
         }),
       },
+      known: { isDeployed: false },
       io: {
         environment: () => ({ ...shop.env, DOCKER_HOST: `unix://${agent.dir}/absent.sock` }),
         readTextFile: () => JSON.stringify({ "data-root": root }),
@@ -137,6 +138,8 @@ volumes: { data: }`,
     await blog.compose("down");
     await succeeds(blog, ...UP, "--from-docker");
     await assert.rejects(blog.compose("up", "--detach"), /already in use/);
+    await docker.ok("container", "prune", "--force");
+    await succeeds(blog, ...UP);
     assert.match(await succeeds(blog, "down"), /blog stays blocked in Docker/);
     await blog.compose("down");
     await assert.rejects(blog.compose("up", "--detach"), /already in use/);
@@ -149,7 +152,12 @@ volumes: { data: }`,
     const wiki = await withVolume("wiki");
     await wiki.compose("up", "--detach");
     await wiki.compose("exec", "db", "touch", "/data/page", "/cache/page");
-    await succeeds(wiki, ...UP, "--from-docker");
+    await docker.ok("create", "--name=wiki-db-1-moved", "manager");
+    const moved = await wiki.hypercore([...UP, "--from-docker"]);
+    assert.match(moved.err, /already in use[^]*Cannot block "wiki" in Docker/);
+    assert.equal(moved.code, 1);
+    await docker.ok("rm", "wiki-db-1-moved");
+    assert.doesNotMatch(await succeeds(wiki, ...UP), /Docker may be/);
     await assert.rejects(wiki.compose("up", "--detach"), /network|already in use/);
     const printed: string[] = [];
     const io = fake<Io>({

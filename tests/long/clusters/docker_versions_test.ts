@@ -4,6 +4,7 @@ import { DockerProject } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { IS_NEWEST_DOCKER, TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
+import { until } from "../../support/until.ts";
 
 const MOVE = ["up", "--from-docker", "--yes"];
 const BACK = ["down", "--to-docker", "--yes"];
@@ -102,5 +103,59 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     await cli(shop, BACK);
     await shop.compose("up", "--detach");
     assert.equal(await shop.compose("exec", "db", ...READ), "18");
+  });
+
+  const wiki = await create(
+    "wiki",
+    `services: { db: { image: test/wiki, restart: always, ${QUICK}, volumes: ["./data:/data"] } }`,
+  );
+
+  await t.step("down does not let an old version open real paths", async () => {
+    await docker.load(version("old"), "test/wiki:latest");
+    await wiki.compose("up", "--detach");
+    await cli(wiki, MOVE);
+    await agent.load(version("new"), "test/wiki:latest");
+    await cli(wiki, ["up", "--yes"]);
+    for (const args of [["down"], ["down", "--volumes"]]) {
+      assert.match(await cli(wiki, args), /stays blocked .* another version of db/);
+    }
+    await assert.rejects(wiki.compose("up", "--detach"), /network|already in use/);
+  });
+
+  await t.step("the way back asks if nobody has the image that ran", async () => {
+    await agent.ok("image", "rm", "test/wiki:latest");
+    assert.match(await cli(wiki, BACK, { code: 2 }), /--yes changes no version; first deploy a version that/);
+    await agent.load(version("new"), "test/wiki:latest");
+  });
+
+  await t.step("after a late error of the way back, Docker starts once the cause is gone", async () => {
+    await cli(wiki, ["up", "--yes"]);
+    const broken = `${agent.dir}/docker`;
+    const script = `#!/bin/sh\n[ "$1" != update ] && exec ${docker.program} "$@"\n`;
+    await Deno.writeTextFile(broken, script, { mode: 0o755 });
+    const env = { PATH: `${agent.dir}:${wiki.env.PATH}` };
+    assert.match(await cli(wiki, BACK, { code: 1, env }), /continues in the background/);
+    await Deno.remove(broken);
+    await until("Docker runs it", async () => (await wiki.containers()).includes("db running always"));
+    assert.equal(await wiki.compose("exec", "db", ...READ), "new");
+  });
+
+  await t.step("the way back frees a project that down has left blocked", async () => {
+    await cli(wiki, MOVE);
+    await agent.load(version("newer"), "test/wiki:latest");
+    await cli(wiki, ["up", "--yes"]);
+    await cli(wiki, ["down"]);
+    await cli(wiki, BACK);
+    await wiki.compose("up", "--detach");
+    assert.equal(await wiki.compose("exec", "db", ...READ), "newer");
+  });
+
+  await t.step("after an update in Docker, up does not return to the cluster's version", async () => {
+    await docker.load(version("newest"), "test/wiki:latest");
+    await wiki.compose("down");
+    assert.match(await cli(wiki, ["up", "--yes"], { code: 2 }), /Docker has another version of db/);
+    await wiki.compose("create");
+    await cli(wiki, MOVE);
+    assert.equal(await agent.ok("exec", "wiki/db", ...READ), "newest");
   });
 });

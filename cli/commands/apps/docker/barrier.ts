@@ -14,8 +14,16 @@ import type { Deployment } from "../deployment.ts";
 import type { Barrier, Journal } from "../journal/changes.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
-import { blockNetwork, composeConfig, LABEL, networksToBlock, unblockNetworks } from "./network_barrier.ts";
-import { isOfApplication, nameOf } from "./project.ts";
+import {
+  blockNetwork,
+  type ComposeConfig,
+  composeConfig,
+  LABEL,
+  networksToBlock,
+  unblockNetworks,
+} from "./network_barrier.ts";
+import { isOfApplication, labelOf, nameOf } from "./project.ts";
+import { serviceWithOtherVersion } from "./versions.ts";
 
 /** Docker's error shows this name. */
 const NETWORK = "moved-to-hypercore";
@@ -29,9 +37,11 @@ export async function barrierOf(
   { own, all }: Record<"own" | "all", readonly DockerContainer[]>,
 ): Promise<Barrier> {
   const application = deployment.project.application.name;
-  const containers = own.filter((each) => !isBlocked(each)).map(nameOf);
-  const config = await composeConfig(deployment).catch(warnUnblocked(application, deployment.io));
-  if (!config) return { application, containers, networks: [] };
+  const containers = own.filter((each) => !isBlocked(each) || isOfApplication(each, application)).map((
+    each,
+  ) => isBlocked(each) ? nameOf(each).replace(new RegExp(`${SUFFIX}$`), "") : nameOf(each));
+  // A machine may have only the older docker-compose.
+  const config = await composeConfig(deployment).catch(() => defaultConfig(deployment, own));
   // Nothing else stops a service that has no container, and only external networks.
   const unused = Object.entries(config.services)
     .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
@@ -40,23 +50,44 @@ export async function barrierOf(
   return { application, containers: [...containers, ...unused], networks: networksToBlock(config, others) };
 }
 
+/** Returns the names that Compose gives by default, and the networks that it has created for the project of these containers. */
+async function defaultConfig(
+  { project: { application }, io }: Pick<Deployment, "project" | "io">,
+  containers: readonly DockerContainer[],
+): Promise<ComposeConfig> {
+  const name = containers.map((each) => labelOf(each, "project")).at(0) ?? application.name;
+  const created = await DockerEngine.find(io)!.networks(`com.docker.compose.project=${name}`);
+  return {
+    name,
+    services: Object.fromEntries(application.services.map(({ name }) => [name, {}])),
+    networks: Object.fromEntries([`${name}_default`, ...created].map((name) => [name, { name }])),
+  };
+}
+
+/** Reports whether Docker has a placeholder or a blocked container of an application. Throws `CommandError`. */
+export async function hasBarrier(application: string, io: Io): Promise<boolean> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return false;
+  return (await engine.labelValues(LABEL)).includes(application) ||
+    (await engine.containers()).some((each) => isOfApplication(each, application) && isBlocked(each));
+}
+
 export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
   return NetworkSettings?.Networks?.[NETWORK] !== undefined;
 }
 
-/** Blocks projects. Can be repeated, and reports what it cannot do. */
-export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<void> {
+/** Blocks projects as far as it can, and reports the rest. Can be repeated. Returns whether all are blocked. */
+export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<boolean> {
+  const warnings: string[] = [];
   for (const { application, containers, networks } of barriers) {
     const owner = { application, engine: DockerEngine.find(io)! };
-    await blockContainers(containers, owner).catch(warnUnblocked(application, io));
-    for (const name of networks) await blockNetwork(name, owner).catch(warnUnblocked(application, io));
+    const warn = ({ message }: Error) =>
+      warnings.push(`warning: Docker may be able to start ${application} a second time: ${message}`);
+    await blockContainers(containers, owner).catch(warn);
+    for (const name of networks) await blockNetwork(name, owner).catch(warn);
   }
-}
-
-/** Returns a handler for the error that leaves a project without its barrier. */
-function warnUnblocked(name: string, io: Io): (error: Error) => Promise<void> {
-  return ({ message }) =>
-    io.err(formatLines([`warning: Docker may be able to start ${name} a second time: ${message}`]));
+  if (warnings.length > 0) await io.err(formatLines(warnings));
+  return warnings.length === 0;
 }
 
 /** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
@@ -123,27 +154,31 @@ function placeholdersIn(containers: readonly DockerContainer[], application: str
 
 /**
  * Lets Docker have the project of an application that no longer exists, unless the cluster has newer data of it than Docker would open.
+ * Once it `hasRun`, Docker must also have its versions, since an older one must not open what they wrote to real paths.
  * Does nothing unless root calls the agent of this machine, and reports what fails.
  */
 export async function liftUnneededBarrier(
   application: string,
-  { options, api, io }: Pick<Deployment, "options" | "api" | "io">,
+  { options, api, io, hasRun = true }: Pick<Deployment, "options" | "api" | "io"> & { hasRun?: boolean },
 ): Promise<void> {
   const engine = DockerEngine.find(io);
   if (engine === undefined || !isRootOnNode({ options, io })) return;
   try {
     if (await findApplication(api, application) !== undefined) return;
+    if (!await hasBarrier(application, io)) return;
     const { folders } = await api.client(AppService).getFolders({ application });
     const hasNewerData = (await new RootAccess(options.dataDir, application).covers()).length > 0 ||
       folders?.origins.some(({ volume, isIncomplete }) =>
         !isIncomplete && !Object.hasOwn(folders.outdated, volume)
       );
-    if (!hasNewerData) return await liftBarrier(application, engine);
-    if (!(await engine.labelValues(LABEL)).includes(application)) return;
-    await io.err(
-      `note: ${application} stays blocked in Docker, because the cluster has its data; "hypercore down --to-docker" returns that
-`,
-    );
+    const service = !hasNewerData && hasRun && folders?.hadRealPaths
+      ? await serviceWithOtherVersion(application, { engine, api })
+      : undefined;
+    if (!hasNewerData && service === undefined) return await liftBarrier(application, engine);
+    const reason = hasNewerData ? "has its data" : `ran another version of ${service}`;
+    await io.err(formatLines([
+      `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" returns that`,
+    ]));
   } catch (error) {
     // A later "hypercore down" tries again.
     if (isEngineStopped(error as Error)) return;

@@ -150,9 +150,10 @@ export class DockerEngine {
     return { containers, volumes };
   }
 
-  /** Returns the tagged images that Compose has built for a project, the newest first. */
-  async builtImages(project: string): Promise<DockerImage[]> {
-    const filters = ["--filter=dangling=false", `--filter=label=com.docker.compose.project=${project}`];
+  /** Returns the tagged images that Compose has built for a project, or for any, the newest first. */
+  async builtImages(project?: string): Promise<DockerImage[]> {
+    const label = `com.docker.compose.project${project === undefined ? "" : `=${project}`}`;
+    const filters = ["--filter=dangling=false", `--filter=label=${label}`];
     return await this.inspect("image", await this.#list(["image", "ls", ...filters]));
   }
 

@@ -55,6 +55,7 @@ export async function blockNetwork(
   name: string,
   { application, engine }: { application: string; engine: DockerEngine },
 ): Promise<void> {
+  if ((await engine.networks(`${LABEL}=${application}`)).includes(name)) return;
   if ((await engine.networks("com.docker.compose.network")).includes(name)) {
     await engine.change(["network", "rm", "--", name]);
   }

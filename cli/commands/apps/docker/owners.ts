@@ -14,6 +14,21 @@ const LAST_ID = IDS_PER_CONTAINER - 1;
 const REASON = `its user namespace has only the ids 0 to ${LAST_ID}; add "userns_mode: host" to that service`;
 /** The test of find(1) for what not everybody can read. */
 const UNREADABLE = "( ! -perm -o=r -o -type d ! -perm -o=x )";
+const SYS_LGETXATTR = Deno.build.arch === "aarch64" ? 9 : 192;
+/** Perl script that prints the first file whose ACL names an id in certain ranges. Its arguments are those of users, those of groups, and the files. */
+const ACL_SCRIPT = String.raw`%ranges = (2 => shift, 8 => shift); # ACL_USER and ACL_GROUP
+$acl = "\0" x 65536;
+for $path (@ARGV) {
+  for $kind ("access", "default") {
+    $size = syscall(${SYS_LGETXATTR}, $path, $name = "system.posix_acl_$kind", $acl, length $acl);
+    for ($at = 4; $at < $size; $at += 8) {
+      ($tag, $id) = unpack "x$at v x2 V", $acl;
+      next unless grep { /(.+),(.+)/ && $1 < $id && $id < $2 } split " ", $ranges{$tag};
+      print "$path, whose ACL names the id $id\0";
+      exit;
+    }
+  }
+}`;
 
 /** Files that a service mounts. */
 interface Tree {
@@ -43,7 +58,7 @@ export async function ownerProblem(move: Move & { idMaps?: IdMaps }): Promise<st
       if (file === "") continue;
       return `the service ${name} could not ${
         tree.isReadOnly ? "read" : "change"
-      } ${file}, because ${REASON}, or give such files other owners`;
+      } ${file}, because ${REASON}, or give such files other owners and ACLs`;
     }
   }
 }
@@ -70,20 +85,30 @@ function treesOf(service: Service, move: Move & { idMaps?: IdMaps }): Tree[] {
   ];
 }
 
-/** Returns the path and the owner of a file; empty if there is none. */
+/** Returns the path and the owner or ACL entry of a file; empty if there is none. */
 async function firstUnusable({ path, isReadOnly, idMaps }: Tree): Promise<string> {
   const tests = `( ${beyondLastId("uid", idMaps)} -o ${beyondLastId("gid", idMaps)} )${
     isReadOnly ? ` ${UNREADABLE}` : ""
   }`;
-  const args = ["-H", path, ...tests.split(" "), "-printf", "%p, which belongs to %U:%G", "-quit"];
+  const args = ["-H", path, ...tests.split(" "), "-printf", "%p, which belongs to %U:%G\\0", "-quit"];
+  // A program could not keep such an ACL when it replaces or copies the file.
+  const ranges = (["uid", "gid"] as const).map((kind) => unusableIds(kind, idMaps).join(" "));
+  if (!isReadOnly) args.push("-o", "-exec", "perl", "-e", ACL_SCRIPT, "--", ...ranges, "{}", "+");
   // Files that disappear meanwhile make find fail, but it goes on with the others.
-  return (await runCommand({ program: "find", args, timeoutMs: Infinity })).stdout;
+  return (await runCommand({ program: "find", args, timeoutMs: Infinity })).stdout.split("\0")[0];
 }
 
 /** Returns the test of find(1) for the ids that a container of Docker sees above {@linkcode LAST_ID}. */
 function beyondLastId(kind: keyof IdMaps, idMaps: IdMaps | undefined): string {
-  if (idMaps === undefined) return `-${kind} +${LAST_ID}`;
-  return idMaps[kind].map(({ inside, outside, size }) =>
-    `-${kind} +${outside + Math.max(LAST_ID - inside, -1)} -${kind} -${outside + size}`
-  ).join(" -o ");
+  return unusableIds(kind, idMaps).map(([after, before]) => `-${kind} +${after} -${kind} -${before}`).join(
+    " -o ",
+  );
+}
+
+/** Returns those ids as they are on the disk, in ranges that exclude both ends. */
+function unusableIds(kind: keyof IdMaps, idMaps: IdMaps | undefined): [number, number][] {
+  if (idMaps === undefined) return [[LAST_ID, 2 ** 32 - 1]];
+  return idMaps[kind].map((
+    { inside, outside, size },
+  ) => [outside + Math.max(LAST_ID - inside, -1), outside + size]);
 }

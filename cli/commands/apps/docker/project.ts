@@ -70,9 +70,9 @@ export function serviceOf(object: DockerContainer | DockerImage): string {
   return serviceNameOf(labelOf(object, "service") ?? "");
 }
 
-/** Reports whether a container belongs to the project that has an application's name. */
-export function isOfApplication(container: DockerContainer, application: string): boolean {
-  return normalizedName(labelOf(container, "project") ?? "") === application;
+/** Reports whether a container or built image belongs to the project that has an application's name. */
+export function isOfApplication(object: DockerContainer | DockerImage, application: string): boolean {
+  return normalizedName(labelOf(object, "project") ?? "") === application;
 }
 
 export function nameOf({ Name }: DockerContainer): string {

@@ -71,4 +71,11 @@ Deno.test("owners above 65535 are refused where a service could not use their fi
   await Deno.chown(file, 165_536, 100_000);
   assert.match(await problemOf("volumes: [data:/a]", { uid: range, gid: range }), /could not change/);
   assert.match(await problemOf('user: "1000:200513"'), /could not run with the id 200513/);
+  await Deno.remove(file);
+  await writeOddFiles(`${dir}/odd`);
+  assert.equal(await problemOf("volumes: [data:/a]"), "");
+  await writeOddFiles(`${dir}/shifted`, { shift: 200_000 });
+  await new Deno.Command("chown", { args: ["-R", "0:0", dir] }).output();
+  assert.match(await problemOf("volumes: [data:/a]"), /owned, whose ACL names the id 201234, because/);
+  assert.equal(await problemOf("volumes: [data:/a:ro]"), "");
 });

@@ -1,5 +1,6 @@
 /** Keeps Docker and an application from opening the same database, in a real path or a covered folder. */
 
+import { existsSync } from "node:fs";
 import { basename } from "node:path";
 import { commonFolder, dataPaths } from "../../../../agent/spec/folders.ts";
 import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
@@ -12,7 +13,6 @@ import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { barrierOf, isBlocked, raiseBarriers } from "./barrier.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "./engine.ts";
-import { LABEL } from "./network_barrier.ts";
 import { isOfApplication, labelOf, nameOf, writtenPaths } from "./project.ts";
 
 /** What root deploys or runs at home. */
@@ -25,15 +25,15 @@ interface WrittenPath {
 }
 
 /**
- * Returns the paths that need {@linkcode barDocker}; none if their barrier stands, or Docker does not run. The services must still have
+ * Returns the paths that need {@linkcode barDocker}; none if Docker does not run. The services must still have
  * their bind mounts. Throws {@linkcode CommandError} if a container of Docker writes one of their paths, or may when Docker starts.
  */
-export async function planBarrier(start: Start): Promise<readonly WrittenPath[]> {
-  const written = start.project.application.services.flatMap(writtenBy);
+export async function planBarrier(start: Start & Pick<Deployment, "known">): Promise<readonly WrittenPath[]> {
+  const written = [...start.project.application.services.flatMap(writtenBy), ...movedVolumes(start)];
   return await checkContainers(written, start) === undefined ? [] : written;
 }
 
-/** Keeps Docker from starting the project. Throws like {@linkcode planBarrier}, since a question may have taken long. */
+/** Keeps Docker from starting the project, and completes a barrier that has gaps. Throws like {@linkcode planBarrier}, since a question may have taken long. */
 export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
   if (containers === undefined) return;
@@ -53,21 +53,21 @@ export async function refuseDockerWriters(services: readonly Service[], start: S
   await checkContainers(services.flatMap(writtenBy), start);
 }
 
-/** Throws for a second writer. Returns all containers if Docker runs and lacks the barrier. */
+/** Throws for a second writer. Returns all containers if Docker runs. */
 async function checkContainers(
   written: readonly WrittenPath[],
   start: Start,
 ): Promise<DockerContainer[] | undefined> {
-  const { project, project: { application }, io } = start;
+  const { project, io } = start;
   const engine = DockerEngine.find(io);
   if (engine === undefined || written.length === 0) return undefined;
-  const answer = await askEngine(engine, application.name).catch(ignoreStopped(start.action));
-  for (const container of answer?.containers ?? await storedContainers(io)) {
+  const answer = await askEngine(engine).catch(ignoreStopped(start.action));
+  for (const container of answer ?? await storedContainers(io)) {
     const mayWrite = !isBlocked(container) && (answer === undefined || escapesBarrier(container, project));
     const path = mayWrite ? contestedPath(container, { written, project }) : undefined;
     if (path !== undefined) throw refusal(container, { ...start, path, answers: answer !== undefined });
   }
-  return answer?.hasBarrier ? undefined : answer?.containers;
+  return answer;
 }
 
 /**
@@ -118,14 +118,17 @@ function writtenBy({ template }: Service): WrittenPath[] {
   return dataPaths(template!).map((path) => ({ path: realPath(path), image: template!.imageRef }));
 }
 
+/** Returns the folders of the outdated volumes that a move has left in this machine's Docker. */
+function movedVolumes({ known }: Pick<Deployment, "known">): WrittenPath[] {
+  if (!known.isDeployed) return [];
+  return (known.folders?.origins ?? []).filter(({ kind, path }) => kind === "docker" && existsSync(path))
+    .map(({ path }) => ({ path, image: "" }));
+}
+
 /** Returns undefined if the engine is that of another machine. */
-async function askEngine(engine: DockerEngine, application: string) {
+async function askEngine(engine: DockerEngine): Promise<DockerContainer[] | undefined> {
   if (!(await engine.address()).startsWith("unix://")) return undefined;
-  const [containers, placeholders] = await Promise.all([
-    engine.containers(),
-    engine.networks(`${LABEL}=${application}`),
-  ]);
-  return { containers, hasBarrier: placeholders.length > 0 };
+  return await engine.containers();
 }
 
 function isStartedIn(container: DockerContainer, { folder }: Start["project"]): boolean {

@@ -2,7 +2,7 @@
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import { exitCode } from "../../../exit.ts";
+import { CommandError, exitCode } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
@@ -61,9 +61,17 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
   }
   copyLocks.dispose();
   if (code === exitCode.ok) {
-    await raiseBarriers(journal.changes.covers, io);
+    const isBlocked = await raiseBarriers(journal.changes.covers, io);
     await finish(plans, journal);
     for (const deployment of plans) await awaitCopies(deployment);
+    if (!isBlocked) {
+      throw new CommandError(
+        `Cannot block "${
+          application.join('", "')
+        }" in Docker: see the warning above. The move is complete, so do not start it there; ` +
+          'remove the cause, and run "hypercore up" as root on this machine',
+      );
+    }
   }
   for (const { project, notes } of plans) {
     await printForecast(project.application.name, { api, io, notes, hasFailed: code !== exitCode.ok });

@@ -6,11 +6,12 @@ import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import { isBlocked } from "../docker/barrier.ts";
+import { hasBarrier, isBlocked } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { composeConfig } from "../docker/network_barrier.ts";
 import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
 import { type FoundDocker, localEngine } from "../docker/survey.ts";
+import { variantOf } from "../docker/versions.ts";
 import { insist } from "../question.ts";
 import type { Leaving } from "./leaving.ts";
 
@@ -29,7 +30,8 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
   if (DockerEngine.find(io) === undefined) return [];
   const found = await localEngine(io);
   // An earlier run has returned them, and Docker may have been updated since.
-  if (!known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0) return [];
+  const hasLeft = !known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0;
+  if (hasLeft && !await hasBarrier(application.name, io)) return [];
   const { images } = await api.client(AppService).listServiceImages({ application: application.name });
   const digests = new Map<string, string>();
   const returned: ReturnedImage[] = [];
@@ -107,19 +109,17 @@ export async function returnImages(
 
 /** Returns undefined if `name` leads to the right image in Docker already. */
 async function planImage(
-  { imageRef, digest }: ServiceImage,
+  image: ServiceImage,
   { name, engine, docker, project, api }: Leaving & Omit<FoundDocker, "project"> & { name: string },
 ): Promise<ReturnedImage | Obstacle | undefined> {
   if (name.includes("@")) return undefined; // Compose pulls exactly that version
   const present = (await engine.inspect("image", [name])).at(0);
-  if (present?.RepoDigests?.some((each) => each.endsWith(digest))) return undefined;
-  const variant = await api.client(ImageService).resolveVariant({ imageRef, digest }, { timeoutMs: 0 })
-    .catch((error) => ConnectError.from(error));
+  if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;
+  const variant = await variantOf(image, api);
   if (variant instanceof ConnectError) {
     return { reason: variant.rawMessage, advice: "first deploy a version that this node can get" };
   }
-  // The id is the digest of the configuration in Docker's classic image store, and else that of the index or manifest.
-  const ids = [digest, variant.manifestDigest, variant.configDigest];
+  const { ids } = variant;
   if (present !== undefined && ids.includes(present.Id)) return undefined;
   const sharer = docker.containers.find((each) =>
     canonical(each.Config.Image) === name && !ids.includes(each.Image) && !isBlocked(each) &&

@@ -1,7 +1,7 @@
 /**
  * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes named volumes to Docker's
  * (docker_project.ts). Real paths stay as they are. No path changes until all copies are complete, and the cluster has noted that its volumes
- * are outdated. From then on, a repetition only installs the copies that are left. If the command dies, its guard starts the
+ * are outdated. From then on, a repetition only installs the copies that are left. If the command dies or fails, its guard starts the
  * application again, or, once that is removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
  */
 
@@ -45,6 +45,7 @@ import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
 import { planImages, type ReturnedImage, returnImages } from "./images.ts";
 import type { Leaving } from "./leaving.ts";
 import { strayEntries } from "./stray_entries.ts";
+import { hasBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 
 const GOES_ON =
@@ -163,10 +164,10 @@ function returnedByOthers(leaving: Pick<Leaving, "project" | "known" | "action">
 }
 
 async function requireWholeProject(
-  { project: { application }, known, volumes, api }: Leaving,
+  { project: { application }, known, volumes, api, io }: Leaving,
 ): Promise<void> {
   const state = await findApplication(api, application.name);
-  if (state === undefined && volumes.length === 0) {
+  if (state === undefined && volumes.length === 0 && !await hasBarrier(application.name, io)) {
     throw new Error("the cluster has neither that application nor its volumes");
   }
   if (state?.status === "rolling out" || known.folders?.origins.some(({ isIncomplete }) => isIncomplete)) {
@@ -253,9 +254,11 @@ async function carryOut({ folders, images }: Plan, writing: Writing): Promise<vo
     await removeReleased(departure.released, writing);
     signal.throwIfAborted();
   } catch (cause) {
-    if (signal.aborted) await writing.io.err(GOES_ON);
-    else await journal.end("failed");
-    throw new Error(`${reasonOf(cause)}; repeat this command before you start Docker`, { cause });
+    await writing.io.err(GOES_ON);
+    throw new Error(
+      `${reasonOf(cause)}; remove the cause, and if the project does not start then, repeat this command`,
+      { cause },
+    );
   }
   await report(departure, writing);
   await journal.end("succeeded");
@@ -295,16 +298,18 @@ async function depart(copies: readonly PlainCopy[], writing: Writing): Promise<D
   return departure;
 }
 
-/** Starts the application again. If that is removed already, leaves an interrupted command to its guard. */
+/** Starts the application again. If that is removed already, leaves an interrupted command or an unfinished removal to its guard. */
 async function undo(
   copies: readonly PlainCopy[],
   writing: Writing & { held: DisposableStack },
 ): Promise<void> {
   const { application, journal, held, api, io, signal } = writing;
   await undoChanges(journal, writing);
-  const isRemoved = journal.changes.stoppedServices.length > 0 &&
-    await findApplication(api, application) === undefined;
-  if (isRemoved && signal.aborted) return await io.err(GOES_ON);
+  const hasStopped = journal.changes.stoppedServices.length > 0;
+  const state = hasStopped ? await findApplication(api, application) : undefined;
+  const isRemoved = hasStopped && state === undefined;
+  const isRemoving = state?.status === "removing" && journal.changes.departures.length > 0;
+  if (isRemoving || (isRemoved && signal.aborted)) return await io.err(GOES_ON);
   await journal.end("failed");
   for (const copy of copies) if (!isOutdated(copy, writing)) await copy.discard();
   held.dispose();

@@ -1,0 +1,78 @@
+/** Compares Docker's images with those that ran in the cluster. */
+
+import { ConnectError } from "@connectrpc/connect";
+import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import { insist } from "../question.ts";
+import { DockerEngine } from "./engine.ts";
+import { isOfApplication, labelOf, serviceOf } from "./project.ts";
+
+/** Asks before an application returns to real paths with its former version, if Docker has been free to write them with another. */
+export async function confirmFormerVersions(deployment: Deployment): Promise<void> {
+  const { project: { application }, known, options, api, io } = deployment;
+  if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
+  const imageRefs = application.services.map(({ template }) => template!.imageRef);
+  const service = await serviceWithOtherVersion(application.name, {
+    engine: DockerEngine.find(io)!,
+    api,
+    imageRefs,
+  });
+  if (service === undefined) return;
+  await insist(
+    formatLines([
+      `! Docker has another version of ${service} than the cluster last ran, and may have updated its data`,
+    ]),
+    {
+      ...deployment,
+      reason: "--yes changes no version",
+      advice:
+        "take Docker's with \"docker compose create\" and --from-docker, or keep the cluster's with --no-from-docker",
+    },
+  );
+}
+
+/** Returns the name of a service whose container or tag in Docker may have another version than it last ran in the cluster. `imageRefs` limits the search. */
+export async function serviceWithOtherVersion(
+  application: string,
+  { engine, api, imageRefs }: { engine: DockerEngine; api: Api; imageRefs?: readonly string[] },
+): Promise<string | undefined> {
+  const { images } = await api.client(AppService).listServiceImages({ application });
+  const containers = (await engine.containers()).filter((each) =>
+    isOfApplication(each, application) && labelOf(each, "oneoff") === "False"
+  );
+  const built = (await engine.builtImages()).filter((each) => isOfApplication(each, application));
+  for (const image of images) {
+    const { service, imageRef, digest } = image;
+    if (imageRefs?.includes(imageRef) === false) continue;
+    const own = containers.filter((each) => serviceOf(each) === service);
+    const names = [imageRef, `${application}-${service}`, ...own.map(({ Config }) => Config.Image)];
+    const tagged = [
+      ...await engine.inspect("image", names),
+      ...built.filter((each) => serviceOf(each) === service).slice(0, 1),
+    ];
+    const pulled = tagged.filter(({ RepoDigests }) => RepoDigests?.some((each) => each.endsWith(digest)));
+    const others = [...tagged.map(({ Id }) => Id), ...own.map(({ Image }) => Image)]
+      .filter((id) => !pulled.some(({ Id }) => Id === id));
+    if (others.length === 0) continue;
+    const variant = await variantOf(image, api);
+    if (variant instanceof ConnectError || others.some((id) => !variant.ids.includes(id))) return service;
+  }
+}
+
+/** Returns the manifest of an image for this node, and the ids that Docker may give it; or why the node cannot get it. */
+export async function variantOf(
+  { imageRef, digest }: ServiceImage,
+  api: Api,
+): Promise<{ manifestDigest: string; ids: string[] } | ConnectError> {
+  try {
+    const { manifestDigest, configDigest } = await api.client(ImageService)
+      .resolveVariant({ imageRef, digest }, { timeoutMs: 0 });
+    // The id is the digest of the configuration in Docker's classic image store, and else that of the index or manifest.
+    return { manifestDigest, ids: [digest, manifestDigest, configDigest] };
+  } catch (error) {
+    return ConnectError.from(error);
+  }
+}
