@@ -152,7 +152,8 @@ export class Service {
     const volumes = Object.fromEntries(folders.map((folder) => [folder, copies > 1 ? mirrored : {}]));
     const file = `${dir}/${this.name}-${this.#version}.yaml`;
     Deno.writeTextFileSync(file, JSON.stringify({ services, volumes }));
-    return ["deploy", "--yes", "--file", file, "--project-name", this.name];
+    // Without a home, volumes move only when a round asks for it.
+    return ["deploy", "--yes", "--no-in-place", "--file", file, "--project-name", this.name];
   }
 
   #definition(): object {

@@ -103,7 +103,7 @@ async function deploy(cluster: LiveCluster, isMirrored: boolean): Promise<string
   const volumes = isMirrored ? each(() => ({ "x-hypercore": { copies: 2 } })) : {};
   await Deno.writeTextFile(file, JSON.stringify({ services, volumes }));
   for (const node of ["n1", "n2"]) await via.ok("cordon", node);
-  await via.ok("deploy", "-f", file, "-p", project);
+  await via.ok("deploy", "--no-in-place", "-f", file, "-p", project);
   for (const node of ["n1", "n2"]) await via.ok("uncordon", node);
   await cluster.until(
     "all copies are in sync",

@@ -102,7 +102,7 @@ class Site {
       site.#volumes.map((name) => [name, { "x-hypercore": { copies: 2, size: "256m" } }]),
     );
     await Deno.writeTextFile(file, JSON.stringify({ services: { web }, volumes }));
-    await site.#via.ok("deploy", "-f", file, "-p", site.#name);
+    await site.#via.ok("deploy", "--no-in-place", "-f", file, "-p", site.#name);
     return site;
   }
 

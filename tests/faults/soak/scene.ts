@@ -24,7 +24,7 @@ export class Scene {
     const db = { ...POSTGRES, image: IMAGE, volumes: [`pg:${DATA}`] };
     const pg = { "x-hypercore": { copies: 2, size: "384m" } };
     await Deno.writeTextFile(file, JSON.stringify({ services: { db }, volumes: { pg } }));
-    await agent.ok("deploy", "--yes", "-p", "shop", "-f", file);
+    await agent.ok("deploy", "--yes", "--no-in-place", "-p", "shop", "-f", file);
     const server = "--mem 32 --cpu 0.5 --stop-timeout 0 -p 8080:8080";
     for (const each of machines.agents) await each.load(busyboxImage(), WEB_IMAGE);
     await agent.spawn("--image-ref", WEB_IMAGE, ...server.split(" "));
