@@ -441,7 +441,7 @@ export async function probeNode(
       isNearlyUsedUp,
     ),
     tunnelFailure: options.tunnel?.failure,
-    addresses: peerIds.length === 0 ? [] : ownAddresses(options),
+    addresses: ownAddresses(options),
   });
 }
 

@@ -31,7 +31,7 @@ type Loss = Pick<Finding, "status" | "text" | "remedy">;
 
 /**
  * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
- * remark, because nothing tells which nodes they use.
+ * remark, because nothing tells which nodes they use. Also warns of ports that only one machine can open.
  */
 export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const live = [...nodes.values()].filter(({ life }) => life === "live");
@@ -46,11 +46,13 @@ export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "
   return [...Map.groupBy(running, serviceName)].flatMap(([name, replicas]) => {
     const hosts = [...new Set(replicas.map(({ nodeId }) => nodes.get(nodeId!)!))];
     const { publish, ownPorts } = replicas[0].request;
+    const scene = { name, hosts, live, ways };
     const losses = [
-      ...publish.filter(({ proxyProtocol, hostAddress }) => !proxyProtocol && !isLoopback(hostAddress))
-        .map(hostPortsOf).flatMap((port) =>
-          lossesAt(port, { name, hosts, live, ways }).map((loss) => ({ ...loss, port: hostPortsText(port) }))
-        ),
+      ...publish.filter(({ hostAddress }) => !isLoopback(hostAddress)).flatMap((given) => {
+        const port = hostPortsOf(given);
+        return [...given.proxyProtocol ? [] : lossesAt(port, scene), ...machineLosses(port, scene)]
+          .map((loss) => ({ ...loss, port: hostPortsText(port) }));
+      }),
       ...ownPorts.map((port) => ({
         ...remark(`${name} sees the HTTP proxy's private address, and the visitor's in X-Forwarded-For`),
         port: `${port}`,
@@ -99,11 +101,28 @@ function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
     : [];
 }
 
+/** Returns the warning about a port on an address that no other node takes over. */
+function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene): Loss[] {
+  if (hostAddress === undefined || live.length === 1) return [];
+  const node = soleOwner(hostAddress, live);
+  if (node === undefined || ways.some(({ address }) => address === hostAddress)) return [];
+  return [{
+    status: "warning",
+    text: `nobody reaches ${name} if ${node.name} dies, because only that machine has this address`,
+    remedy: "publish the port on a --floating-address, or without an address if all networks may reach it",
+  }];
+}
+
+/** Several machines can have the same address, each on a bridge of its own. */
+function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undefined {
+  const owners = live.filter(({ probe }) => probe?.addresses.includes(address));
+  return owners.length === 1 ? owners[0] : undefined;
+}
+
 /** Returns where the visitors of a port are known to arrive. */
 function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly WayIn[] {
   if (hostAddress === undefined) return ways;
-  const node = ways.find(({ address }) => address === hostAddress)?.node ??
-    live.find(({ probe }) => probe?.addresses.includes(hostAddress));
+  const node = ways.find(({ address }) => address === hostAddress)?.node ?? soleOwner(hostAddress, live);
   return node === undefined ? [] : [{ address: hostAddress, node }];
 }
 

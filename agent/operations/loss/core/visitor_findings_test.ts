@@ -27,7 +27,7 @@ function lines(hosts: string[], setup: Setup = {}): string {
       name: `n${n}`,
       life: "live",
       tags: { "hc.entry": JSON.stringify({ standings, addresses: [] }) },
-      probe: { addresses: [`10.0.0.${n}`, `2001:db8::${n}`], ipv4OnlyPorts },
+      probe: { addresses: [`10.0.0.${n}`, `2001:db8::${n}`, "172.17.0.1"], ipv4OnlyPorts },
     });
   });
   const replica = { application: "shop", service: "web" };
@@ -48,8 +48,16 @@ Deno.test("check warns of ports whose service is not where its visitors arrive",
   assert.match(lines(["n2"], { publish: [{ hostPort: 25, hostAddress: "10.0.0.1" }] }), /^warning .*:25, /);
   assert.equal(lines(["n1"], { way }), "");
   assert.equal(lines(["n1", "n2"], { way }), "");
-  for (const port of [{ hostAddress: "127.0.0.1" }, { hostAddress: "10.0.0.2" }, { proxyProtocol: true }]) {
+  for (const port of [{ hostAddress: "127.0.0.1" }, { hostAddress: "172.17.0.1" }, { proxyProtocol: true }]) {
     assert.equal(lines(["n2"], { way, publish: [{ hostPort: 25, ...port }] }), "");
+  }
+});
+
+Deno.test("check warns of a port on an address that dies with its machine", () => {
+  for (const proxyProtocol of [false, true]) {
+    const publish = [{ hostPort: 25, hostAddress: "10.0.0.1", proxyProtocol }];
+    assert.match(lines(["n1"], { publish }), /^warning shop: at port 10.0.0.1:25, nobody .* if n1 dies.*$/);
+    assert.equal(lines(["n1"], { publish, way: "10.0.0.1" }), "");
   }
 });
 
