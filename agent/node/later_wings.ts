@@ -69,6 +69,7 @@ export class LaterWings {
   readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
   readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
+  readonly isReplaced = (id: string) => this.opened.wings?.cluster.core.isReplaced(id) ?? false;
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
     this.#apps?.isRollingOut(id, replica) ?? false;

@@ -89,6 +89,8 @@ export interface WorkloadManagerOptions {
   dependenciesOf: DependencyLookup;
   /** Reports whether this agent has begun to keep the names and rules of private networks up to date. */
   areNetworksReady: () => boolean;
+  /** Reports whether a workload is known to run on another node, in place of this node's instance. */
+  isReplaced: (id: string) => boolean;
   /** Returns the group of a replica; undefined until this node has joined its cluster. */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Reports whether a replica's application is being removed. */

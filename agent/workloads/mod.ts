@@ -52,6 +52,7 @@ export interface WorkloadsOptions extends
     | "transfers"
     | "dependenciesOf"
     | "areNetworksReady"
+    | "isReplaced"
     | "groupOf"
     | "isRemoving"
     | "isRollingOut"
@@ -93,6 +94,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     transfers,
     dependenciesOf,
     areNetworksReady: options.later.areNetworksReady,
+    isReplaced: options.later.isReplaced,
     groupOf,
     isRemoving,
     isRollingOut,

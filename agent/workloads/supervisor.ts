@@ -280,6 +280,7 @@ export class Supervisor {
     if (workload.spec.mounts.some(({ type }) => type !== "tmpfs") && !await this.#hasVolumes(workload)) {
       return;
     }
+    if (this.#isReplaced(workload)) return;
     workload.skipsBackoff = false;
     workload.enter("starting", workload.reason);
     const { record, isBooting } = workload;
@@ -326,6 +327,15 @@ export class Supervisor {
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
     this.#context.emit("started", workload.id, `${occasion}${notice}`);
     await this.#context.syncRoutes();
+  }
+
+  /** Reports whether a workload has started elsewhere while a boot or a move kept it down. If so, it asks again until it is removed. */
+  #isReplaced(workload: Workload): boolean {
+    const { isReplaced, setTimer } = this.#context.options;
+    const wasInterrupted = workload.isBooting || workload.record.isHeld;
+    if (!wasInterrupted || !isReplaced(workload.id)) return false;
+    workload.setTimer(setTimer(() => this.#queueRestart(workload), DEPENDENCY_POLL_MS));
+    return true;
   }
 
   /** Reports whether the private networks of a workload, or of the one whose network it joins, are ready. If not, it asks again later. */

@@ -311,6 +311,7 @@ export async function startManager(
     dependenciesOf: given.dependenciesOf ?? (() => []),
     areNetworksReady: given.areNetworksReady ?? (() => true),
     groupOf: () => undefined,
+    isReplaced: () => false,
     isRemoving: () => false,
     isRollingOut: () => false,
     observe: given.observe ?? (() => {}),

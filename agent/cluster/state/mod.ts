@@ -160,7 +160,9 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     signal,
     afterLeave,
     async joined(signal) {
-      if (joins.length === 0 && membership.serf.formerMembers === 0) return;
+      // A power cut can have emptied Serf's snapshot.
+      const hasPeers = membership.serf.formerMembers > 0 || options.members.knownAddresses.length > 0;
+      if (joins.length === 0 && !hasPeers) return;
       const endMs = performance.now() + MAX_JOIN_WAIT_MS;
       while ((!core.hasJoined || recordSync.isBehind) && performance.now() < endMs) {
         await sleep(JOIN_POLL_MS, signal);

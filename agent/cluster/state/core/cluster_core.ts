@@ -456,6 +456,11 @@ export class ClusterCore {
     return this.#context.tombstones.has(id);
   }
 
+  /** See {@linkcode DuplicateWatch.isReplaced}. */
+  isReplaced(id: string): boolean {
+    return this.#duplicates.isReplaced(id);
+  }
+
   /** Returns the arbiters of a key: the `count` highest-ranked live nodes by rendezvous hashing. Can include this node. */
   arbiters(key: string, count: number): readonly string[] {
     return new Rendezvous(this.#context.liveNodes()).first(key, count);

@@ -262,6 +262,11 @@ export class DuplicateWatch {
     return this.#lost.size;
   }
 
+  /** Reports whether the local instance of a workload is about to end, because a higher-ranked one runs on another node. */
+  isReplaced(id: string): boolean {
+    return this.#lost.get(id)?.runningMs !== undefined;
+  }
+
   /** Re-evaluates a workload after a change of its instances or their nodes. */
   check(id: string, nowMs: number): void {
     const live = this.#instances.live(id);
