@@ -186,6 +186,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     custody: backups.custody,
     takeovers,
     apps,
+    volumeRecords,
     signedCalls,
   }));
   const placement = stack.add(openPlacement({

@@ -46,6 +46,7 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
   const { volumes, log } = context.options;
   const { id, record: { givenTo } } = workload;
   const names = await volumesOf(context, workload);
+  if (names.length === 0) return;
   const accepted = await context.transfers().accept(givenTo!, names);
   for (const name of names) {
     if (accepted.includes(name)) {

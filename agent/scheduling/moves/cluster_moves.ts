@@ -97,8 +97,8 @@ export interface TargetNode {
 export interface Target {
   id: string;
   name: string;
-  /** Whether the node has taken over the workload's volumes. The old instance has then stopped for good. */
-  tookVolumes: boolean;
+  /** Whether the node has taken over the workload, with its volumes if any. The old instance has then stopped for good. */
+  tookOver: boolean;
 }
 
 export interface MoveOptions extends OnBehalf {
@@ -289,7 +289,7 @@ export class ClusterMoves {
       throw needsSource && !signal.aborted ? this.#blameSource(workload, error) : error;
     });
     await this.#catchUp(placedOn);
-    return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
+    return { id: placedOn, name: response.node, tookOver: response.tookOver };
   }
 
   /** Replaces the error of a move's target if the source has a condition, with which it cannot hand over volumes. */

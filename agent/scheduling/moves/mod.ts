@@ -17,7 +17,6 @@ import type { Placement } from "../placement/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
-import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
 import { explicitMove, type ExplicitMovesOptions } from "./explicit_moves.ts";
@@ -36,7 +35,6 @@ export interface TransfersOptions extends VolumeReceiverOptions {
   network: PeerNetwork;
   manager: WorkloadManager;
   volumes: NodeVolumes;
-  apps: ServiceGroups;
   signedCalls: SignedCalls;
 }
 
@@ -72,6 +70,8 @@ export function openTransfers(options: TransfersOptions): Transfers {
     restic,
     custody,
     takeovers,
+    apps,
+    volumeRecords: options.volumeRecords,
   });
   return {
     receiver,

@@ -100,8 +100,8 @@ export class Mover {
       }
       const node = await this.#cluster.place(request, placing);
       changed = node.id;
-      if (!node.tookVolumes) return yield* this.#replace(workload, node, options);
-      // With volumes, the old instance has stopped first, and does not restart.
+      if (!node.tookOver) return yield* this.#replace(workload, node, options);
+      // The old instance has stopped first, and does not restart.
       yield { id, step: "stopping", node: nodeName };
       yield { id, step: "started", node: node.name };
       const isStopped = await this.#cluster.evict(workload, {

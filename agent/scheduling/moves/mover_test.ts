@@ -48,7 +48,7 @@ function scene(
     request: () => Promise.resolve(create(VmSpawnRequestSchema)),
     place(_request, { to }) {
       deeds.push(`place on ${to}`);
-      return Promise.resolve({ id: to!, name: `name-${to}`, tookVolumes: false });
+      return Promise.resolve({ id: to!, name: `name-${to}`, tookOver: false });
     },
     putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
     healthFailure: () => Promise.resolve(undefined),
@@ -164,7 +164,7 @@ Deno.test("a move never ends the only instance, and ends an old one that has res
 
 Deno.test("a workload that crashes after its volumes have moved is not stopped", async () => {
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), {
-    place: () => Promise.resolve({ id: "b", name: "name-b", tookVolumes: true }),
+    place: () => Promise.resolve({ id: "b", name: "name-b", tookOver: true }),
     crash: () => Promise.resolve("exit code 1"),
     putBack: () => Promise.reject(new Error("the disk is full")),
   });
@@ -204,7 +204,7 @@ Deno.test("a drain also moves workloads that started on the node at the same tim
   const { drain } = scene(() => ({ id: "a", name: "name-a" }), {
     on: () => present.map((id) => ({ ...WEB, id, groupKey: id })),
     find: (id) => ({ ...WEB, id, groupKey: id }),
-    place: () => Promise.resolve({ id: "b", name: "name-b", tookVolumes: false }),
+    place: () => Promise.resolve({ id: "b", name: "name-b", tookOver: false }),
     evict({ id }) {
       present.splice(present.indexOf(id), 1, ...id === "web" ? ["late"] : []);
       return Promise.resolve(false);
@@ -221,7 +221,7 @@ Deno.test("a drain reports each step of concurrent moves when it happens", async
     find: (id) => ({ ...WEB, id, groupKey: id }),
     async place() {
       await placed.promise;
-      return { id: "b", name: "name-b", tookVolumes: false };
+      return { id: "b", name: "name-b", tookOver: false };
     },
   });
   const steps: string[] = [];

@@ -21,6 +21,10 @@ import type { TransferPeers } from "../../workloads/context.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { idsOf, refusal, SourceHold } from "./source_hold.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
+import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { movesStopFirst } from "./core/move_order.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -40,6 +44,8 @@ export interface VolumeReceiverOptions {
   restic: Pick<Restic, "require">;
   custody: Pick<BackupCustody, "share">;
   takeovers: Pick<Takeovers, "prepare" | "switchOver" | "isInUse" | "switchBack">;
+  apps: ServiceGroups & { releases(application: string): ServiceRelease[] };
+  volumeRecords: Pick<VolumeRecords, "homes">;
 }
 
 /**
@@ -63,7 +69,7 @@ export class VolumeReceiver implements IncomingVolumes {
       signal,
       timeoutMs: 0,
     });
-    if (volumes.length === 0) return undefined;
+    if (volumes.length === 0 && !this.#stopsFirst(request)) return undefined;
     if (volumes.some(({ name }) => this.#receiving.has(name))) {
       throw refusal(id, "its volumes are being copied to this node already");
     }
@@ -109,6 +115,17 @@ export class VolumeReceiver implements IncomingVolumes {
     } finally {
       for (const name of names) this.#receiving.delete(name);
     }
+  }
+
+  /** The services that share a network move in one order. */
+  #stopsFirst({ replica }: VmSpawnRequest): boolean {
+    if (replica === undefined) return false;
+    const { apps, volumeRecords: { homes } } = this.#options;
+    const names = [replica.service, ...apps.groupOf(replica).services.map(({ name }) => name)];
+    const staying = homes.nodeOf(replica.application)?.replicas ?? {};
+    return apps.releases(replica.application).some(({ service }) =>
+      names.includes(service!.name) && movesStopFirst(service!, Object.hasOwn(staying, service!.name))
+    );
   }
 
   async #receive(

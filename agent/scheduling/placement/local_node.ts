@@ -83,7 +83,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
 
 /** Transfers the volumes of workloads that move to this node. */
 export interface IncomingVolumes {
-  /** Transfers a workload's volumes. Returns undefined if it has none: the new instance can then start while the old one runs. */
+  /** Transfers a workload's volumes. Returns undefined if it has none, and the new instance may start while the old one runs. */
   receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
 }
 
@@ -280,7 +280,7 @@ export class LocalNode {
       if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;
     });
-    return { ...this.#answer(id), tookVolumes: lease !== undefined };
+    return { ...this.#answer(id), tookOver: lease !== undefined };
   }
 
   #startFailed(request: VmSpawnRequest, options: LocalStart & { error: unknown }): void {

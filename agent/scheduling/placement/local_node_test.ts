@@ -46,6 +46,6 @@ Deno.test("a workload that has moved with its volumes is reported as taken over"
     },
     receiver: { receive: () => Promise.resolve(hold) },
   }));
-  const { tookVolumes } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
-  assert.equal(tookVolumes, true);
+  const { tookOver } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
+  assert.equal(tookOver, true);
 });

@@ -26,7 +26,7 @@ const ASK_MAX_MS = 30_000;
 export class UndecidedMove extends RuntimeError {}
 
 /**
- * Completes a move with volumes on the new node. Waits until the workload is healthy, then takes ownership of it from the former
+ * Completes a move that has stopped the old instance, on the new node. Waits until the workload is healthy, then takes ownership of it from the former
  * node. The workload receives no requests before that. With `needsOthers` it does not wait, because only afterwards its companions
  * start, and the other members of its stateful set reach it.
  *
@@ -185,7 +185,8 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
   if (await handover.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    if (await handover.areDecided(names, takenFrom)) return true;
+    // Without data, waiting for a node that may be dead would only keep the workload down. This is then a failover.
+    if (names.length === 0 || await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
   // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.

@@ -14,6 +14,7 @@ import type { Roles, World } from "./world.ts";
 const { failbackMs } = TEST_CONFIG;
 /** Longest waits of a client for a move, and for a failover; milliseconds. */
 const [MOVE_MS, FAILOVER_MS] = [10_000, 25_000];
+const PORTS = [{ target: 8080, app_protocol: "http" }];
 
 // These machines have no mounts, so a story publishes the home. No agent may withdraw it for lack of root's consent.
 HomeRecords.prototype.published = () => [];
@@ -29,6 +30,7 @@ export const OF_HOMES = {
       await moveIn(world, holder);
       await failOver(world, holder);
       assert.notEqual(siteHost(world).name, holder.name);
+      using _single = watchSingle(world);
       await returnsAfter(world, { home: holder, waitMs: failbackMs });
       assert.equal(siteHost(world).name, holder.name);
     },
@@ -53,11 +55,11 @@ export const OF_HOMES = {
     maxWaitMs: NO_WAIT_MS,
     maxStarts: 0,
     async story(world, { third: home }) {
-      await moveIn(world, home);
+      await moveIn(world, home, { ports: PORTS });
       const serves = () => world.machines.some(({ containers }) => containers.runs("web"));
       const watch = setInterval(() => assert(serves(), "no web server is left"), 100);
       home.containers.failsStarts = true;
-      await deploySite(world, home, { image: "web:2" });
+      await deploySite(world, home, { image: "web:2", ports: PORTS });
       const host = siteHost(world);
       const { starts } = host.containers;
       home.containers.failedStarts = 0;
@@ -73,6 +75,24 @@ export const OF_HOMES = {
       clearInterval(watch);
     },
   },
+  "a service that stops first cannot start at its home": {
+    maxWaitMs: NO_WAIT_MS,
+    maxStarts: 0,
+    async story(world, { third: home }) {
+      const keys = { ports: PORTS, deploy: { update_config: { order: "stop-first" } } };
+      await moveIn(world, home, keys);
+      using _single = watchSingle(world);
+      home.containers.failsStarts = true;
+      await deploySite(world, home, { ...keys, image: "web:2" });
+      await world.pass(failbackMs + MOVE_MS);
+      assert.notEqual(siteHost(world).name, home.name);
+      home.containers.failsStarts = false;
+      await world.pass(2 * failbackMs + MOVE_MS);
+      assert.equal(siteHost(world).name, home.name);
+    },
+  },
+  "the source dies while a scheduler moves home": schedulerMoveFails("mirror"),
+  "the home dies while a scheduler moves there": schedulerMoveFails("third"),
   "a web server is moved away from its home": {
     maxWaitMs: NO_WAIT_MS,
     maxStarts: 0,
@@ -176,6 +196,28 @@ export const OF_HOMES = {
   },
 } satisfies Record<string, Fault>;
 
+/** The machine dies after the new instance has started, and before the old node has given the replica up. */
+function schedulerMoveFails(role: keyof Roles): Fault {
+  return {
+    maxWaitMs: FAILOVER_MS,
+    async story(world, { holder, mirror, third: home, [role]: victim }) {
+      await moveIn(world, home);
+      using _single = watchSingle(world);
+      assert(await world.operate(holder, `move site/web --to ${mirror.name}`), "the move fails");
+      await world.pass(MOVE_MS);
+      const moving = holder.run(`move site/web --to ${home.name}`);
+      await world.until("it starts at home", () => home.containers.runs("web"), { everyMs: 50 });
+      victim.powerOff();
+      await world.pass(2 * FAILOVER_MS);
+      assert.notEqual(siteHost(world).name, victim.name);
+      victim.start();
+      await moving;
+      await world.pass(2 * FAILOVER_MS);
+      siteHost(world);
+    },
+  };
+}
+
 /** No service fails over, so only the new home makes a mirror take over. */
 function idleHomeDies(command: string, role: keyof Roles): Fault {
   return {
@@ -225,7 +267,11 @@ async function assignHome(
   const { name: node, nodeId } = machine;
   const home = create(HomeNodeSchema, { node, nodeId, askedAtMs: Date.now(), isMovedIn: true, replicas });
   await machine.withHomes((homes) => homes.assign(application, home));
-  afterRound(world, () => machine.withHomes((homes) => homes.assign(application, undefined)));
+  afterRound(world, async () => {
+    await machine.withHomes((homes) => homes.assign(application, undefined));
+    // Without the application's lock, the next round's home would conflict with this removal.
+    await world.pass(MOVE_MS);
+  });
 }
 
 /** Starts a web server without data that has this home. `keys` are those of Compose. */
@@ -248,6 +294,13 @@ function siteHost({ machines }: World): Machine {
   const hosts = machines.filter(({ containers }) => containers.runs("web"));
   assert.equal(hosts.length, 1);
   return hosts[0];
+}
+
+/** Fails the round if the web server runs twice before the disposal. */
+function watchSingle({ machines }: World): Disposable {
+  const count = () => machines.filter(({ containers }) => containers.runs("web")).length;
+  const timer = setInterval(() => assert(count() <= 1, "the service runs twice"), 100);
+  return { [Symbol.dispose]: () => clearInterval(timer) };
 }
 
 function afterRound(world: World, undo: () => Promise<void>): void {

@@ -544,7 +544,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
   dependsOn: Dependency[];
 
   /**
-   * Stops old replicas before new ones start. Services with volumes or writable pinned directories always do.
+   * Stops old replicas before new ones start, a single one also in a move. Services with volumes or writable pinned directories always do.
    *
    * @generated from field: bool stop_first = 6;
    */

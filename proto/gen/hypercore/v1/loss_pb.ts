@@ -712,7 +712,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   emptyPaths: string[];
 
   /**
-   * IP addresses of its machine, and the one that it announces; none without peer_ids.
+   * IP addresses of its machine, and the one that it announces.
    *
    * @generated from field: repeated string addresses = 21;
    */
