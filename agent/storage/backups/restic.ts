@@ -33,7 +33,7 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
 };
 
 /** Settings of Go's runtime, with which restic leaves CPU time and memory to the workloads. */
-export const FRUGAL_ENV = { GOMAXPROCS: "2", GOGC: "20" };
+export const FRUGAL_ENV = { GOMAXPROCS: `${Math.min(2, navigator.hardwareConcurrency)}`, GOGC: "20" };
 /** `restic init` times several key derivations of 32 MiB each. With this, Go frees one before the next. Large backups need more. */
 const INIT_ENV = { GOMEMLIMIT: "40MiB" };
 /** Reason of a failure if another program than the agent has killed restic. */
