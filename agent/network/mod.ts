@@ -77,6 +77,7 @@ export interface NetworkWing {
   discovery: PrivateNetworks;
   /** Returns the domains that have routes. */
   domains(): ReadonlySet<string>;
+  certificates: Pick<Certificates, "statuses">;
   /** Returns the routes to the workloads of all nodes, with HTTPS where there is a certificate, given those of this node. */
   routes(own: OwnRoutes): RouteUpdate;
   /** Keeps the published ports in step with this machine's addresses and the subnets of all nodes. Call it after the join. */
@@ -196,6 +197,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     tunnel,
     discovery,
     domains: () => certificates.domains(),
+    certificates,
     routes(own) {
       const { routes, ...published } = own;
       const served = core.routePlan.published();

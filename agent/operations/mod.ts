@@ -42,7 +42,7 @@ export interface OperationsOptions
   domainNetwork: DomainNetwork;
   cluster: ClusterWing;
   manager: WorkloadManager;
-  network: Pick<NetworkWing, "discovery" | "tunnel" | "domains">;
+  network: Pick<NetworkWing, "discovery" | "tunnel" | "domains" | "certificates">;
   storage: StorageWing;
   scheduling: SchedulingWing;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
@@ -147,6 +147,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     apps: desired.apps,
     appStates: apps.states,
     appHomes: apps.homes,
+    certificates: options.network.certificates,
     schedules: desired.schedules,
     engine,
     images,

@@ -59,7 +59,7 @@ export class Certificates implements Feature {
   readonly clientApis = [clientApi(CertificateService, {
     // All nodes return the same list, without private keys.
     methods: {
-      list: () => ({ domains: this.#statuses() }),
+      list: () => ({ domains: this.statuses() }),
       renew: ({ name }) => this.#renew(name.toLowerCase()).then(() => ({})),
       replaceKey: () => this.#replaceKey(),
       getOffer: ({ domains }, { values }) => {
@@ -117,7 +117,7 @@ export class Certificates implements Feature {
       await syncRoutes();
     }));
     addMetrics(options.registry, {
-      statuses: () => this.#statuses(),
+      statuses: () => this.statuses(),
       orders: (outcome) => this.#pastCounters[outcome] + (this.#orders?.counters[outcome] ?? 0),
     });
   }
@@ -204,7 +204,7 @@ export class Certificates implements Feature {
   }
 
   /** Returns all domains that need or have certificates, ordered by name. */
-  #statuses(): DomainStatus[] {
+  statuses(): DomainStatus[] {
     const statuses = domainStatuses(this.#records, {
       domains: this.#domains,
       renewsAtMs: (domain) => this.#orders?.renewsAtMs(domain),

@@ -2,7 +2,7 @@ import { hashText } from "../../cluster/state/core/rendezvous.ts";
 import type { RenewalWindow } from "./acme/acme_client.ts";
 
 /** Fraction of a certificate's lifetime after which it is renewed if the authority suggests no renewal window (ARI, RFC 9773). */
-const RENEW_AFTER = 2 / 3;
+export const RENEW_AFTER = 2 / 3;
 /**
  * Maximum jitter that is subtracted from the renewal time, as a fraction of the certificate's lifetime. It spreads the renewals of
  * certificates that were issued together.

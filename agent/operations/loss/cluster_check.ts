@@ -56,6 +56,10 @@ import { outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
+import { renewalFindings, scheduleFindings, suspensionFindings } from "./core/upkeep_findings.ts";
+import type { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
+import type { Certificates } from "../../network/certificates/mod.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { Settings } from "../settings/mod.ts";
 import { resolveDomains } from "./domain_addresses.ts";
@@ -91,6 +95,9 @@ export interface ClusterCheckOptions extends ProbeOptions {
   survey: Pick<Survey, "probe" | "blocks">;
   domainNetwork: Pick<DomainNetwork, "resolve">;
   settings: Pick<Settings, "differing">;
+  certificates: Pick<Certificates, "statuses">;
+  schedules: Pick<ScheduleRecords, "list" | "lastRun">;
+  unconfirmed: Pick<UnconfirmedRecords, "list">;
 }
 
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
@@ -119,6 +126,7 @@ export class ClusterCheck {
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
       ...this.#homeFindings(),
+      ...this.#upkeepFindings(),
       ...entryFindings(snapshot, domains),
       ...visitorFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
@@ -175,6 +183,8 @@ export class ClusterCheck {
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...folders,
+      ...renewalFindings(this.#options.certificates.statuses(), Date.now())
+        .filter(({ subject }) => workloads.some(({ request }) => request.domains.includes(subject))),
       ...visitorFindings({ ...snapshot, workloads }),
       ...firewalls.sort(compareFindings),
     ];
@@ -199,6 +209,15 @@ export class ClusterCheck {
       }
     }
     return outageOf(snapshot);
+  }
+
+  #upkeepFindings(): Finding[] {
+    const { certificates, schedules, unconfirmed, core } = this.#options;
+    return [
+      ...renewalFindings(certificates.statuses(), Date.now()),
+      ...scheduleFindings(schedules, core.list()),
+      ...suspensionFindings(unconfirmed.list()),
+    ];
   }
 
   /** Returns the findings about the home of one application, or of all. */

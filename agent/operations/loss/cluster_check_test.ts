@@ -28,6 +28,9 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     appStates: { list: () => [] },
     core: { list: () => [] },
     settings: { differing: () => new Map() },
+    certificates: { statuses: () => [] },
+    schedules: { list: () => [] },
+    unconfirmed: { list: () => [] },
     policies: { judges: () => () => Promise.resolve(judge) },
     survey: {
       probe: (ids: readonly string[]) => (count.senders += ids.length, Promise.resolve(new Map())),

@@ -29,6 +29,8 @@ import type { Feature } from "../../rpc/mod.ts";
 import { ownApplication, rules, type Scope } from "../../rpc/scope.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
+import type { Certificates } from "../../network/certificates/mod.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -38,7 +40,7 @@ import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { Survey } from "../connectivity/survey.ts";
 import type { Settings } from "../settings/mod.ts";
 import { ClusterCheck } from "./cluster_check.ts";
-import { type LimitSources, limitUses } from "./limits.ts";
+import { limitUses } from "./limits.ts";
 import { lossPeerService, lossService, ownOutage, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
@@ -71,7 +73,8 @@ export interface LossOptions {
   placement: Placement;
   revocation: Revocation;
   subnets: Subnets;
-  schedules: LimitSources["schedules"];
+  schedules: ScheduleRecords;
+  certificates: Pick<Certificates, "statuses">;
   tunnel: NodeTunnel | undefined;
   ports: PublishedPorts;
   prober: PortProber;
@@ -99,7 +102,6 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     backupRecords,
     repositoryNodes,
     imageRecords,
-    records,
     folders,
     offsite,
     log,
@@ -135,6 +137,9 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     fitness: options.placement.fitness,
     domainNetwork: options.domainNetwork,
     settings: options.settings,
+    certificates: options.certificates,
+    schedules: options.schedules,
+    unconfirmed: revocation.unconfirmed,
   });
   const loss = new NodeLoss({
     nodeId,

@@ -29,7 +29,6 @@ import type { FolderRecords } from "../../scheduling/placement/folder_records.ts
 import { decidedValue } from "../../storage/volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { namedNode, pinnedFolders } from "../../spec/folders.ts";
-import type { Writers } from "../../cluster/records/core/writers.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
 import type { CoveringNode } from "../../storage/volumes/home_records.ts";
 import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
@@ -48,7 +47,6 @@ export interface SnapshotsOptions {
   backupRecords: Pick<BackupRecords, "places" | "key">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   imageRecords: Pick<ImageRecords, "get">;
-  records: { writers: Pick<Writers, "suspendedKeys"> };
   folders: Pick<FolderRecords, "uses">;
   offsite: Pick<Offsite, "state">;
   log: Log;
@@ -114,7 +112,6 @@ export class Snapshots {
       if (core.isStopped(id)) continue;
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
     }
-    const suspended = this.#options.records.writers.suspendedKeys().size;
     const homes = volumeRecords.homes.all();
     for (const each of workloads) each.folderOwner = folderOwner(each.request, homes);
     return {
@@ -125,7 +122,6 @@ export class Snapshots {
       workloads,
       volumes,
       offsite,
-      suspended,
     };
   }
 

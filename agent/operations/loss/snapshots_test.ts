@@ -21,7 +21,6 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
     },
     volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => registers },
     backupRecords: { places: () => [] },
-    records: { writers: { suspendedKeys: () => new Set() } },
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
@@ -49,7 +48,6 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its instance o
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-    records: { writers: { suspendedKeys: () => new Set() } },
   })).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
 });
@@ -71,7 +69,6 @@ Deno.test("a snapshot misses no replica while a rolling update is taken back", (
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-    records: { writers: { suspendedKeys: () => new Set() } },
   })).take();
   assert.deepEqual([bench.phase, workloads.filter(({ nodeId }) => nodeId === undefined).length], [
     "failed",

@@ -39,6 +39,8 @@ export interface LastRun extends Decided {
   nodeId: string;
   /** Whether the node is still starting the run. */
   isStarting: boolean;
+  /** Number of decisions since the last start whose runs could not start. Those that a running one displaced do not count. */
+  missed: number;
 }
 
 /** Stores schedules and their last runs in records that are replicated to all members. */
@@ -87,13 +89,14 @@ export class ScheduleRecords {
   }
 
   /** Stores this node's decision about the runs of a schedule. */
-  async settle(id: string, run: Decided & Pick<LastRun, "isStarting">): Promise<void> {
-    const { dueMs, settledMs, problem, isStarting } = run;
+  async settle(id: string, run: Omit<LastRun, "nodeId">): Promise<void> {
+    const { dueMs, settledMs, problem, isStarting, missed } = run;
     const record = create(ScheduleRunRecordSchema, {
       dueMs: BigInt(dueMs),
       settledMs: BigInt(settledMs),
       problem,
       starting: isStarting,
+      missed,
     });
     await this.#records.put(`${RUN_PREFIX}${id}`, toBinary(ScheduleRunRecordSchema, record));
   }
@@ -130,12 +133,13 @@ export class ScheduleRecords {
 }
 
 function decodeRun({ value, version }: StoredRecord): LastRun {
-  const { dueMs, settledMs, problem, starting } = fromBinary(ScheduleRunRecordSchema, value!);
+  const { dueMs, settledMs, problem, starting, missed } = fromBinary(ScheduleRunRecordSchema, value!);
   return {
     dueMs: Number(dueMs),
     settledMs: Number(settledMs),
     problem,
     nodeId: version.writer,
     isStarting: starting,
+    missed,
   };
 }

@@ -167,7 +167,8 @@ export class Scheduler implements Disposable {
       return;
     }
     const problem = run.problem || this.#overlap(id);
-    await schedules.settle(id, { ...run, problem, isStarting: problem === "" });
+    const missed = (schedules.lastRun(id)?.missed ?? 0) + (run.problem === "" ? 0 : 1);
+    await schedules.settle(id, { ...run, problem, missed, isStarting: problem === "" });
     if (problem === "") await this.#start(schedule, run);
   }
 
@@ -178,7 +179,7 @@ export class Scheduler implements Disposable {
     const nowMs = scheduleClock();
     if (await electors.objection(id, nowMs) !== undefined) return;
     const dueMs = last.problem === "" ? last.dueMs : 0;
-    await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", isStarting: false });
+    await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", missed: 0, isStarting: false });
   }
 
   /** Returns why a run would overlap with the previous one; empty if it would not. */
@@ -201,7 +202,8 @@ export class Scheduler implements Disposable {
       return Number(workload.sourceRequest?.job?.dueMs) === last.dueMs;
     });
     const problem = isKnown ? "" : "a node failed while it started the run";
-    await this.#options.schedules.settle(id, { ...last, problem, isStarting: false });
+    const missed = isKnown ? 0 : last.missed + 1;
+    await this.#options.schedules.settle(id, { ...last, problem, missed, isStarting: false });
   }
 
   async #start(schedule: Schedule, run: Decided): Promise<void> {
@@ -215,9 +217,11 @@ export class Scheduler implements Disposable {
       signal.throwIfAborted();
       problem = reasonOf(error);
     }
+    const last = schedules.lastRun(id);
     // In the meantime, the schedule may have been removed, or another node may have decided about later runs.
-    if (schedules.find(id) !== undefined && schedules.lastRun(id)?.settledMs === run.settledMs) {
-      await schedules.settle(id, { ...run, problem, isStarting: false });
+    if (schedules.find(id) !== undefined && last?.settledMs === run.settledMs) {
+      const missed = problem === "" ? 0 : last.missed + 1;
+      await schedules.settle(id, { ...run, problem, missed, isStarting: false });
     }
     const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
     for (const { workload } of ended.slice(0, -MAX_ENDED_RUNS)) await stop(workload.id);

@@ -70,7 +70,7 @@ Deno.test("rule 8: the number of ended runs of a schedule is limited; the oldest
 
 Deno.test("a run whose node failed while it started the run is missed, not repeated", async () => {
   using test = await startScheduler();
-  const run = { dueMs: HOUR_MS, settledMs: HOUR_MS, problem: "" };
+  const run = { dueMs: HOUR_MS, settledMs: HOUR_MS, problem: "", missed: 0 };
   // As left by an agent that was killed.
   await test.schedules.settle("s", { ...run, isStarting: true });
   const { nodeId } = test.schedules.lastRun("s")!;
@@ -82,8 +82,20 @@ Deno.test("a run whose node failed while it started the run is missed, not repea
   assert.equal(other.runs.length, 1);
 });
 
+Deno.test("runs that cannot start are counted until one starts", async () => {
+  let hasRoom = false;
+  using test = await startScheduler({
+    spawn: () => hasRoom ? Promise.resolve() : Promise.reject(new Error("no room")),
+  });
+  for (const hour of [1, 2.5, 3]) await test.checkAt(hour);
+  assert.equal(test.schedules.lastRun("s")!.missed, 3);
+  hasRoom = true;
+  await test.checkAt(4);
+  assert.equal(test.schedules.lastRun("s")!.missed, 0);
+});
+
 Deno.test("a run that starts slowly does not undo the decisions about later runs", async () => {
-  const later = { dueMs: 2 * HOUR_MS, settledMs: 2 * HOUR_MS, problem: "late", isStarting: false };
+  const later = { dueMs: 2 * HOUR_MS, settledMs: 2 * HOUR_MS, problem: "late", missed: 1, isStarting: false };
   using test = await startScheduler({ spawn: () => test.schedules.settle("s", later) });
   await test.checkAt(1);
   assert.equal(test.schedules.lastRun("s")!.dueMs, later.dueMs);

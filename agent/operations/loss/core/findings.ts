@@ -239,7 +239,6 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...lateBackups(snapshot),
     ...lateOffsite(snapshot),
     ...volumeProblems(snapshot),
-    ...suspendedRecords(snapshot),
   ];
 }
 
@@ -436,17 +435,6 @@ export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
     subject: "cluster",
     text: `${age}, and one is due every ${durationText(everyMs)}${problem && `: ${problem}`}`,
     remedy: `remove the cause, and run "hypercore offsite backup"`,
-  }];
-}
-
-function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
-  if (suspended === 0) return [];
-  return [{
-    status: "warning",
-    topic: "suspended",
-    subject: "cluster",
-    text: `records of revoked nodes, such as tokens, schedules and image names, are suspended: ${suspended}`,
-    remedy: `run "hypercore members review", and confirm or discard them`,
   }];
 }
 

@@ -33,8 +33,6 @@ export interface Snapshot {
   volumes: readonly VolumeInfo[];
   /** The backups outside the cluster; absent if no target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
-  /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
-  suspended?: number;
   /** The nodes on which applications have covered folders; none if absent. */
   homes?: readonly { application: string; nodeId: string }[];
 }

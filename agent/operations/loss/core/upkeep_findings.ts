@@ -1,0 +1,119 @@
+/**
+ * Work that the cluster should do by itself and no longer does: renewals, scheduled jobs, and what a revocation has suspended.
+ *
+ * @module
+ */
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { siblingsOf } from "../../../network/certificates/domain_routes.ts";
+import type { DomainStatus } from "../../../network/certificates/domain_statuses.ts";
+import { RENEW_AFTER } from "../../../network/certificates/renewal_time.ts";
+import type { LastRun, ScheduleRecords } from "../../../scheduling/cron/schedule_records.ts";
+import type { UnconfirmedItem } from "../../admin/unconfirmed_records.ts";
+import type { Finding } from "./finding.ts";
+import { durationText } from "./snapshot.ts";
+
+/** Share of a certificate's lifetime by which its renewal may be late: 3 of 90 days, which outlasts an outage of the authority. */
+const RENEWAL_GRACE = 1 / 30;
+/** Number of runs in a row that must fail or be missed. */
+const MIN_FAILED_RUNS = 2;
+/** Time for which a run may keep later ones from starting, milliseconds. Many jobs outlast a short interval now and then. */
+const MAX_OVERLAP_MS = 86_400_000;
+/** Maximum number of suspended items that a finding names. */
+export const MAX_NAMED_ITEMS = 12;
+
+/** Returns a finding for each certificate that visitors get and whose renewal is overdue. It is critical once that has expired. */
+export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number): Finding[] {
+  const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
+  return statuses.flatMap((status): Finding[] => {
+    const { name = "", used, problem, notAfterMs } = status;
+    // The order of a name that only redirects has no problem if the name no longer leads here.
+    if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
+    const endMs = Number(notAfterMs);
+    const lifetimeMs = endMs - Number(status.notBeforeMs);
+    const dueMs = Number(status.renewsAtMs) || endMs - (1 - RENEW_AFTER) * lifetimeMs;
+    if (nowMs < Math.min(endMs, dueMs + RENEWAL_GRACE * lifetimeMs)) return [];
+    const expiry = nowMs < endMs
+      ? `expires in ${durationText(endMs - nowMs)}`
+      : `expired ${durationText(nowMs - endMs)} ago`;
+    const retry = used ? `run "hypercore certificates renew ${name}"` : "wait for the next attempt";
+    return [{
+      status: nowMs < endMs ? "warning" : "critical",
+      topic: "certificate",
+      subject: name,
+      text: `its certificate ${expiry}, and the renewal is overdue${problem ? `: ${problem}` : ""}`,
+      remedy: `remove the cause, and ${retry}`,
+    }];
+  });
+}
+
+/** Returns a finding for each schedule that keeps failing, or whose run hangs. `instances` are those of the whole cluster. */
+export function scheduleFindings(
+  schedules: Pick<ScheduleRecords, "list" | "lastRun">,
+  instances: readonly ListedInstance[],
+): Finding[] {
+  const runs = Map.groupBy(instances, ({ workload }) => workload.sourceRequest?.job?.scheduleId);
+  return schedules.list().flatMap(({ id, request }): Finding[] => {
+    const last = schedules.lastRun(id);
+    const failure = last && failureOf(last, runs.get(id) ?? []);
+    return failure ? [{ status: "warning", topic: "schedule", subject: request.name || id, ...failure }] : [];
+  });
+}
+
+/** Returns a finding for each revoked node that has left something suspended. */
+export function suspensionFindings(unconfirmed: readonly UnconfirmedItem[]): Finding[] {
+  const byNode = Map.groupBy(unconfirmed.filter(({ suspended }) => suspended), ({ node }) => node);
+  return Array.from(byNode, ([node, items]) => {
+    // A hundred tokens must not hide the one schedule.
+    const kinds = [...Map.groupBy(items, ({ subject }) => subject.split("/")[0]).values()];
+    const names = kinds.sort((a, b) => a.length - b.length).flat().slice(0, MAX_NAMED_ITEMS).map(itemName);
+    const more = items.length > names.length ? ` and ${items.length - names.length} more` : "";
+    return {
+      status: "warning",
+      topic: "suspended",
+      subject: node,
+      text: `what was set on this revoked node has no effect: ${names.join(", ")}${more}`,
+      remedy: `see "hypercore members review ${node}"; ` +
+        `unless the node was compromised, run "hypercore members confirm ${node}"`,
+    };
+  });
+}
+
+/** A schedule's subject has only its id, and its detail begins with its name. The other details are for administrators. */
+function itemName({ subject, detail }: UnconfirmedItem): string {
+  const name = subject.startsWith("schedule/") ? /^([\w.-]{1,64}): /.exec(detail)?.[1] : undefined;
+  return name === undefined ? subject : `${subject} (${name})`;
+}
+
+function failureOf(
+  last: LastRun,
+  instances: readonly ListedInstance[],
+): Pick<Finding, "text" | "remedy"> | undefined {
+  const dueOf = ({ workload }: ListedInstance) => Number(workload.sourceRequest!.job!.dueMs);
+  const nameOf = ({ workload }: ListedInstance) => workload.sourceRequest!.name || workload.id;
+  // A later run was started while a clock was ahead.
+  const runs = instances.filter((run) => dueOf(run) <= last.settledMs).sort((a, b) => dueOf(a) - dueOf(b));
+  const running = runs.find(({ isLive, workload }) => isLive && !hasEnded(workload));
+  if (running !== undefined && last.settledMs - dueOf(running) >= MAX_OVERLAP_MS) {
+    const name = nameOf(running);
+    const age = durationText(last.settledMs - dueOf(running));
+    return {
+      text: `its runs are skipped, because ${name} has not ended after ${age}`,
+      remedy: `see "hypercore logs ${name}", and end it with "hypercore stop ${name}"`,
+    };
+  }
+  const ended = runs.filter(({ workload }) => hasEnded(workload));
+  const failed = ended.slice(ended.findLastIndex(({ workload }) => workload.status === "completed") + 1);
+  if (failed.length + last.missed < MIN_FAILED_RUNS) return undefined;
+  const remedy = "remove the cause; the next run that succeeds ends this warning";
+  if (last.missed > 0) {
+    const reason = last.problem && `: ${last.problem}`;
+    return { text: `its runs keep failing; the last one did not start${reason}`, remedy };
+  }
+  const newest = failed.at(-1)!;
+  const { exitCode } = newest.workload;
+  return {
+    text: `its runs keep failing${exitCode ? `; the last one ended with exit code ${exitCode}` : ""}`,
+    remedy: `see "hypercore logs ${nameOf(newest)}", and ${remedy}`,
+  };
+}
