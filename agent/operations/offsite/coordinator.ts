@@ -226,8 +226,9 @@ export function isDue(
   const pauseMs = failures === 0
     ? everyMs
     : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs });
-  const [sinceMs, waitMs] = setAtMs > attemptAtMs ? [setAtMs, FIRST_BACKUP_MS] : [attemptAtMs, pauseMs];
   // A time in the future comes from a clock that was ahead.
+  const isChanged = setAtMs > attemptAtMs && setAtMs < nowMs + FIRST_BACKUP_MS;
+  const [sinceMs, waitMs] = isChanged ? [setAtMs, FIRST_BACKUP_MS] : [attemptAtMs, pauseMs];
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
 }
 

@@ -16,7 +16,15 @@ import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
 import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
-import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
+import {
+  backupsIn,
+  type ClusterSnapshot,
+  indexAsOf,
+  isPartOf,
+  newestMark,
+  type Snapshot,
+  tagOf,
+} from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
@@ -80,7 +88,7 @@ export class Offsite {
     const problem = offsiteRecords.isSuspended ? SUSPENDED : progress.problem;
     const [everyMs, setAtMs] = [settings.everySeconds * 1000, Number(settings.setAtMs)];
     const completeAtMs = Number(progress.completeAtMs) || undefined;
-    const isLate = scheduleClock() - (completeAtMs ?? setAtMs) > 2 * everyMs;
+    const isLate = Math.abs(scheduleClock() - (completeAtMs ?? setAtMs)) > 2 * everyMs;
     const volumes = new Map(Object.entries(volumesAtMs).map(([id, atMs]) => [id, Number(atMs)]));
     return { target: url, everyMs, setAtMs, completeAtMs, problem, isLate, volumes };
   }
@@ -213,7 +221,7 @@ export class Offsite {
         each.id === id && each.snapshot !== "" && each.atMs <= atMs
       );
     // A backup has the time of its youngest data, so this volume can be old enough in the next one too.
-    const last = backups.findLastIndex((each) => each.atMs <= atMs);
+    const last = indexAsOf(backups, atMs);
     const saved = await read(backups[last + 1]) ?? await read(backups[last]);
     if (saved === undefined) {
       const tooYoung = `all its offsite backups are newer; "offsite status --json" lists the times`;

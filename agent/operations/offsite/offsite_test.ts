@@ -8,6 +8,7 @@ import {
   backupsIn,
   clusterTags,
   expiredSnapshots,
+  indexAsOf,
   markTags,
   newestMark,
   nextLabel,
@@ -157,4 +158,11 @@ Deno.test("a backup is due after a change of the settings, each interval, and wi
   assert.deepEqual([3599, 3601, -3601].map((at) => dueAt(at, {})), [false, true, true]);
   assert.deepEqual([239, 241].map((at) => dueAt(at, { failures: 3 })), [false, true]);
   assert(dueAt(3601, { failures: 2000 }));
+  const setAhead = { setAtMs: BigInt(365 * DAY_MS) };
+  assert.deepEqual([3599, 3601].map((at) => dueAt(at, setAhead)), [false, true]);
+});
+
+Deno.test("a backup with the time of a wrong clock hides no other one", () => {
+  const backups = [100, 200, 1, 9_000, 300].map((atMs) => ({ atMs }));
+  assert.deepEqual([0, 150, 250, 350, Infinity].map((atMs) => indexAsOf(backups, atMs)), [-1, 0, 1, 4, 4]);
 });

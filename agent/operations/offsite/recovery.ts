@@ -26,7 +26,7 @@ import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
-import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
+import { backupsIn, type ClusterSnapshot, indexAsOf, newestMark, type Snapshot } from "./snapshots.ts";
 import type { Target } from "./target.ts";
 
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
@@ -315,7 +315,7 @@ export class Recovery {
 }
 
 function chooseBackup(backups: readonly ClusterSnapshot[], atMs = Infinity): ClusterSnapshot {
-  const backup = backups.findLast((each) => each.atMs <= atMs);
+  const backup = backups[indexAsOf(backups, atMs)];
   if (backup !== undefined) return backup;
   if (backups.length === 0) throw refusal("not-found", "the target has no backup");
   const oldest = new Date(Math.min(...backups.map((each) => each.atMs))).toISOString();

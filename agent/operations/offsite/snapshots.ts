@@ -92,6 +92,16 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
     .sort((a, b) => compareLabels(a.label, b.label) || (a.id < b.id ? -1 : 1));
 }
 
+/**
+ * Returns the index of the backup to restore for a time, or of the last one for Infinity; -1 if all are newer. It is the nearest by time, not
+ * the last that fits: a clock that was behind has given later data a time that always fits.
+ */
+export function indexAsOf(backups: readonly Pick<ClusterSnapshot, "atMs">[], atMs: number): number {
+  if (atMs === Infinity) return backups.length - 1;
+  const times = backups.map((each) => each.atMs);
+  return times.lastIndexOf(Math.max(...times.filter((each) => each <= atMs)));
+}
+
 export function isLabel(text: string): boolean {
   return /^[0-9]{1,15}\.[0-9]{1,15}$/.test(text);
 }

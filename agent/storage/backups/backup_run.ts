@@ -3,23 +3,24 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { MAX_BACKUP_STORES } from "../../spec/backup_plan.ts";
 import type { NodeVolume } from "../../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
-import { commonTimes, expiredSnapshots, MAX_DATE_MS, newestBackup } from "./catalog.ts";
+import { commonTimes, expiredSnapshots, newestBackup } from "./catalog.ts";
 import { backUpConsistently, type BackupNode, type ConsistentBackup } from "./consistent_backup.ts";
 import { PauseTooLong } from "./folder_backup.ts";
+import { corrections, type Dating, FutureTimes, type FutureTimesOptions } from "./future_times.ts";
 import type { Participant } from "./joint_run.ts";
 import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
-export interface BackupRunsOptions extends BackupNode {
-  repositories: Pick<VolumeRepositories, "open" | "add" | "complete" | "prune">;
+export interface BackupRunsOptions extends BackupNode, FutureTimesOptions {
+  repositories: Pick<VolumeRepositories, "catalogs" | "open" | "add" | "complete" | "prune">;
   backupRecords: Pick<BackupRecords, "places">;
   restic: Restic;
 }
 
 /** A crash-consistent backup of one or more volumes. */
 export interface CompletedBackup {
-  /** Time of the restore point, milliseconds since the epoch. Later than `clockMs` if another clock is ahead, or this one was. */
+  /** Time of the restore point, milliseconds since the epoch. Later than `clockMs` if the clocks differ. */
   atMs: number;
   /** Time of the backup by this node's clock, milliseconds since the epoch. */
   clockMs: number;
@@ -32,11 +33,13 @@ export interface CompletedBackup {
 /** Does this node's part of a backup to other nodes. */
 export class BackupRuns {
   readonly #options: BackupRunsOptions;
+  readonly #futureTimes: FutureTimes;
   /** Snapshots of backups that some node does not have yet, by the id of the volume. A retry replaces them. */
   readonly #incomplete = new Map<string, { atMs: number; snapshots: readonly string[] }>();
 
   constructor(options: BackupRunsOptions) {
     this.#options = options;
+    this.#futureTimes = new FutureTimes(options);
   }
 
   /**
@@ -62,7 +65,12 @@ export class BackupRuns {
         await repositories.open(volume, { ...task, stores: task.copies[volume.name] || before }, signal),
       );
     }
-    const made = await this.#copy(open, { task, participant }).catch(async (error) => {
+    const dating = await this.#futureTimes.agree(open, {
+      ...participant,
+      volumes: ids,
+      isWhole: task.isWhole,
+    });
+    const made = await this.#copy(open, { task, participant, dating }).catch(async (error) => {
       // If a move has removed the volume meanwhile, report that instead.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       if (error instanceof PauseTooLong) {
@@ -72,7 +80,7 @@ export class BackupRuns {
       }
       throw error;
     });
-    await this.#store(open, { task, participant, ids, ...made });
+    await this.#store(open, { task, participant, ids, dating, ...made });
     return {
       atMs: made.atMs,
       clockMs: made.clockMs,
@@ -99,34 +107,29 @@ export class BackupRuns {
   /** Writes the snapshots, and agrees with the other participants on their time. */
   #copy(
     open: readonly OpenRepository[],
-    { task, participant }: { task: BackupTask; participant: Participant },
+    { task, participant, dating }: { task: BackupTask; participant: Participant; dating: Dating },
   ): Promise<ConsistentBackup> {
-    const { volumeRecords } = this.#options;
     const requests = open.map(({ catalog, ...repository }) => ({
       ...repository,
       previous: newestBackup(catalog),
     }));
-    // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
-    const newestMs = Math.max(
-      ...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)),
-      ...open.map(({ volume }) => volumeRecords.get(volume.id)?.replacedUntilMs ?? 0),
-    );
     return backUpConsistently(requests, {
       ...this.#options,
       ...participant,
       destination: "nodes",
       isAlone: !task.hasOthers,
-      earliestMs: Math.min(newestMs + 1, MAX_DATE_MS),
+      earliestMs: dating.earliestMs,
     });
   }
 
   /** Adds the snapshots to the catalogs, and removes expired ones. */
   async #store(
     open: readonly OpenRepository[],
-    { task, participant, ids, backups, atMs }: ConsistentBackup & {
+    { task, participant, ids, dating, backups, atMs }: ConsistentBackup & {
       task: BackupTask;
       participant: Participant;
       ids: readonly string[];
+      dating: Dating;
     },
   ): Promise<void> {
     const { repositories } = this.#options;
@@ -143,6 +146,14 @@ export class BackupRuns {
     for (const [i, repository] of open.entries()) {
       await repositories.add(repository, { ...backups[i], atMs, volumes: ids, signal });
     }
+    const corrected = corrections(dating, atMs);
+    for (const repository of open) {
+      const backups = repository.catalog.backups.map((each) => ({
+        ...each,
+        atMs: BigInt(corrected.get(Number(each.atMs)) ?? each.atMs),
+      }));
+      repository.catalog = { ...repository.catalog, backups };
+    }
     const retained = open.map(({ catalog }, i) =>
       catalog.backups.filter(({ snapshot }) => !replaced[i].includes(snapshot))
     );
@@ -151,6 +162,7 @@ export class BackupRuns {
     const reports = await participant.barrier({ times: own.map(BigInt) });
     // The other nodes will keep their part of the restore point, so a retry must not replace this part.
     if (task.hasOthers) forget();
+    for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
       const removed = [...replaced[i], ...expiredSnapshots(retained[i], { ...task, volumes: ids, times })];

@@ -6,6 +6,7 @@ import { until } from "../../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
 import type { WorkloadBackup } from "../../workloads/workload.ts";
+import { NO_REWIND } from "../volumes/core/epochs.ts";
 import { Backups, type BackupsOptions } from "./backups.ts";
 import { PauseTooLong } from "./folder_backup.ts";
 import { type Connect, takePart } from "./joint_run.ts";
@@ -33,7 +34,7 @@ async function scene() {
     isWhole: names.length > 1,
   });
   const problems: Record<string, string> = {};
-  const register = { name: "n1", holder: "n1", replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
+  const register = { name: "n1", holder: "n1", ...NO_REWIND };
   const [moved, revoked] = [new Set<string>(), new Set<string>()];
   const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: bigint }[] } };
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {

@@ -68,29 +68,8 @@ export class Backups implements AsyncDisposable {
   #polling: Promise<void> = Promise.resolve();
 
   constructor(options: BackupsOptions) {
-    const {
-      nodeId,
-      core,
-      enrolled,
-      manager,
-      repositories,
-      backupRecords,
-      restic,
-      volumes,
-      volumeRecords,
-      nowMs,
-      log,
-    } = this.#options = options;
-    this.#runs = new BackupRuns({
-      manager,
-      repositories,
-      backupRecords,
-      restic,
-      volumes,
-      volumeRecords,
-      nowMs,
-      log,
-    });
+    const { nodeId, core, enrolled, backupRecords, volumeRecords } = this.#options = options;
+    this.#runs = new BackupRuns(options);
     this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
   }
 
@@ -326,7 +305,7 @@ export class Backups implements AsyncDisposable {
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
-    manager.backedUp(id, { atMs: newestMs, problem: overrun?.message ?? "" });
+    manager.backedUp(id, { atMs: newestMs && Math.min(newestMs, nowMs()), problem: overrun?.message ?? "" });
   }
 
   async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {

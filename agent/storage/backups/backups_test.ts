@@ -4,15 +4,20 @@ import { BackupCatalogSchema } from "../../../proto/gen/hypercore/v1/backup_pb.t
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { isReplaced, NO_REWIND, rewind } from "../volumes/core/epochs.ts";
+import type { Register, Update } from "../volumes/core/register.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsOptions, LostPlaces, type LostPlacesOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
-import { REPLACE_PLACE_MS } from "./limits.ts";
+import { MAX_AHEAD_MS, REPLACE_PLACE_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
 import type { ResticRun } from "./restic.ts";
 import { VolumeRepositories, type VolumeRepositoriesOptions } from "./volume_repositories.ts";
 
 const REPOSITORY = "pg@0123456789abcdef";
+const DAY_MS = 86_400_000;
+const YEAR_MS = 365 * DAY_MS;
+const TODAY_MS = Date.UTC(2030, 0, 1);
 const { signal } = new AbortController();
 
 /**
@@ -51,9 +56,15 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     removePlace: ({ nodeId }: BackupPlace) => Promise.resolve(void places.delete(nodeId)),
   };
   const volumes = { copies: {}, confirm: () => Promise.resolve() };
-  const volumeRecords = { get: () => undefined };
+  const register = fake<Register>({ ...NO_REWIND });
+  const volumeRecords = { get: () => register };
+  const registers = {
+    change: (_known: Register, update: Update) => Promise.resolve(Object.assign(register, update(register))),
+  };
+  /** By how much the clocks of the other nodes are ahead. */
+  const others = { leadMs: 0 };
   const options = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
-  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
+  const parts = fake<VolumeRepositoriesOptions>({
     ...options,
     nodeId: "n1",
     enrolled: { isDenied: () => false },
@@ -71,6 +82,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
         silent.delete(nodeId)
           ? Promise.reject(new Error("no answer"))
           : Promise.resolve([catalogs.get(nodeId) ?? []].flat()),
+      clockMs: () => Promise.resolve(nowMs + others.leadMs),
       files: (nodeId: string) => ({
         async *list(type) {
           if (type === "config" && catalogs.has(nodeId)) yield { type, name: "", size: 0 };
@@ -79,7 +91,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       }),
       change(nodeId: string, { added, removed }: CatalogChange) {
         const kept = (catalogs.get(nodeId) ?? empty).backups.filter((each) =>
-          !removed?.includes(each.snapshot)
+          !removed?.includes(each.snapshot) && each.snapshot !== added?.snapshot
         );
         catalogs.set(nodeId, { ...empty, backups: [...kept, added ?? []].flat() });
         return Promise.resolve(catalogs.get(nodeId)!);
@@ -90,7 +102,9 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       },
       remove: (nodeId: string) => Promise.resolve(void catalogs.delete(nodeId)),
     },
-  }));
+  });
+  const repositories = new VolumeRepositories(parts);
+  const { core, repositoryNodes } = parts;
   const volume = { id: "pg", name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
   const manager = { volumes: () => Promise.resolve([volume]), usersOf: () => [] };
   const connect: Connect = (_nodeId, { orders, signal }) =>
@@ -100,14 +114,44 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       signal,
     });
   const backups: Backups = new Backups(
-    fake<BackupsOptions>({ ...options, nodeId: "n1", repositories, manager, connect }),
+    fake<BackupsOptions>({
+      ...options,
+      nodeId: "n1",
+      core,
+      repositoryNodes,
+      registers,
+      repositories,
+      manager,
+      connect,
+    }),
   );
   const stored = () => {
     return Object.fromEntries([...catalogs].map(([id, catalog]) => {
       return [id, catalog.backups.map(({ snapshot }) => snapshot)];
     }));
   };
-  return { backups, repositories, catalogs, stored, silent, volumes, pass: (ms: number) => nowMs += ms };
+  /** Returns the times of a node's backups, in the order in which they were made. */
+  const times = (nodeId: string) =>
+    catalogs.get(nodeId)!.backups.toSorted((a, b) => Number(a.snapshot) - Number(b.snapshot)).map((
+      { atMs },
+    ) => Number(atMs));
+  const backUpAt = async (clockMs: number) => {
+    nowMs = clockMs;
+    return (await backups.backUp("pg", signal)).atMs;
+  };
+  return {
+    times,
+    backUpAt,
+    register,
+    others,
+    backups,
+    repositories,
+    catalogs,
+    stored,
+    silent,
+    volumes,
+    pass: (ms: number) => nowMs += ms,
+  };
 }
 
 Deno.test("a retry replaces the backup whose second copy failed", async () => {
@@ -144,6 +188,48 @@ Deno.test("a backup after the clock was set back counts as the newest", async ()
   const [first, second] = catalogs.get("n2")!.backups;
   assert(second.atMs > first.atMs, "retention and restores order backups by their time");
   assert(later.clockMs < ahead.clockMs, "the age of the backup counts from the clock");
+});
+
+Deno.test("backups of a clock that was ahead move before the next one, on all nodes", async () => {
+  const { backUpAt, times } = scene(["n2", "n3"]);
+  const first = await backUpAt(TODAY_MS - DAY_MS);
+  await backUpAt(TODAY_MS + MAX_AHEAD_MS + 1_000);
+  await backUpAt(TODAY_MS + 5 * YEAR_MS);
+  const last = await backUpAt(TODAY_MS);
+  assert(last < TODAY_MS + 1_000);
+  for (const nodeId of ["n2", "n3"]) assert.deepEqual(times(nodeId), [first, last - 2, last - 1, last]);
+});
+
+Deno.test("clocks that are behind change the time of no earlier backup", async () => {
+  const { backUpAt, times, others } = scene(["n2"]);
+  const first = await backUpAt(TODAY_MS);
+  await backUpAt(DAY_MS);
+  others.leadMs = YEAR_MS;
+  await backUpAt(TODAY_MS - YEAR_MS);
+  assert.deepEqual(times("n2"), [first, first + 1, first + 2]);
+});
+
+Deno.test("future times are corrected only when all nodes with backups are there", async () => {
+  const away = new Set<string>();
+  const { backUpAt, times } = scene(["n2", "n3"], undefined, away);
+  const ahead = await backUpAt(TODAY_MS + YEAR_MS);
+  away.add("n3");
+  assert.equal(await backUpAt(TODAY_MS), ahead + 1);
+  away.clear();
+  const last = await backUpAt(TODAY_MS + DAY_MS);
+  assert(last < ahead);
+  assert.deepEqual(times("n3"), [last - 2, last - 1, last]);
+});
+
+Deno.test("a restore while the clock was ahead discards the same backups afterwards", async () => {
+  const { backUpAt, times, register } = scene(["n2"]);
+  const atMs = await backUpAt(TODAY_MS + YEAR_MS);
+  await backUpAt(TODAY_MS + 2 * YEAR_MS);
+  Object.assign(register, rewind(register, { atMs, untilMs: TODAY_MS + 3 * YEAR_MS }));
+  await backUpAt(TODAY_MS + 4 * YEAR_MS);
+  assert(await backUpAt(TODAY_MS) < TODAY_MS + 1_000);
+  assert.deepEqual(times("n2").map((atMs) => isReplaced(register, atMs)), [false, true, false, false]);
+  assert.equal(register.restoredAtMs, times("n2")[0]);
 });
 
 Deno.test("backups move to another node if the disk of theirs is full", async () => {

@@ -121,7 +121,15 @@ export function expiredSnapshots(
   { volumes, isWhole, times, keep }: Retention,
 ): string[] {
   const oldestMs = times.at(-Math.max(1, keep)) ?? 0;
-  return backups.filter((backup) =>
-    backup.atMs < oldestMs && (isWhole || backup.volumes.every((id) => volumes.includes(id)))
-  ).map(({ snapshot }) => snapshot);
+  return backups.filter((backup) => backup.atMs < oldestMs && isCovered(backup, { volumes, isWhole })).map((
+    { snapshot },
+  ) => snapshot);
+}
+
+/** Reports whether a backup of `volumes` includes all that remain of an earlier backup's restore point, and may thus change it. */
+export function isCovered(
+  backup: Pick<Backup, "volumes">,
+  { volumes, isWhole }: Pick<Retention, "volumes" | "isWhole">,
+): boolean {
+  return isWhole || backup.volumes.every((id) => volumes.includes(id));
 }

@@ -29,6 +29,8 @@ export const MAX_SNAPSHOT_ATTEMPTS = 3;
 /** Time for which a restore or the removal of a node waits for a backup of its volumes, milliseconds. The backup is then canceled. */
 export const MAX_BACKUP_WAIT_MS = 30_000;
 
+/** Lead over the nodes' clocks up to which the time of a backup is left alone, milliseconds. Beyond it, the next backup corrects it. */
+export const MAX_AHEAD_MS = 3_600_000;
 /** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */
 export const REPLACE_PLACE_MS = 3_600_000;
 /** Minimum interval between prunings of a repository (removal of unused data), milliseconds. */

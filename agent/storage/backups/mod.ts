@@ -137,6 +137,8 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     restic,
     volumes,
     volumeRecords,
+    registers,
+    repositoryNodes,
     scopesOf,
     connect,
     nowMs,

@@ -1,7 +1,7 @@
 import { type BackupCatalog, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { BackupRecords } from "./backup_records.ts";
+import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS } from "./catalog.ts";
 import { isSnapshot, type RepositoryFiles } from "./repository.ts";
 import { type FetchContext, fetchRepository, remoteFiles } from "./repository_service.ts";
@@ -36,17 +36,25 @@ export class RepositoryNodes {
     return (await this.#client(nodeId).listCatalogs({ volume }, { signal })).catalogs.map(checked);
   }
 
+  /** Returns the time by the clock of a node with backups, milliseconds since the epoch. */
+  async clockMs({ nodeId, volume }: BackupPlace, { signal }: CallOptions): Promise<number> {
+    if (this.#isSelf(nodeId)) return Date.now();
+    return Number((await this.#client(nodeId).listCatalogs({ volume }, { signal })).clockMs);
+  }
+
   files(nodeId: string, repository: string): RepositoryFiles {
     if (this.#isSelf(nodeId)) return this.#options.repositoryStore.files(repository);
     return remoteFiles(this.#options.network, nodeId, repository);
   }
 
-  /** Changes the catalog of a repository on another node. Returns the new catalog. */
+  /** Changes the catalog of a repository on a node. Returns the new catalog. */
   async change(
     nodeId: string,
-    { repository, added, removed = [], prunedAtMs = 0 }: CatalogChange & { repository: string },
+    { repository, ...wanted }: CatalogChange & { repository: string },
     { signal }: CallOptions,
   ): Promise<BackupCatalog> {
+    if (this.#isSelf(nodeId)) return checked(await this.#options.repositoryStore.change(repository, wanted));
+    const { added, removed = [], prunedAtMs = 0 } = wanted;
     const change = { repository, added, removed: [...removed], prunedAtMs: BigInt(prunedAtMs) };
     return checked((await this.#client(nodeId).changeCatalog(change, { signal })).catalog!);
   }

@@ -29,7 +29,10 @@ export function repositoryService(
   context: FetchContext,
 ): ServiceImpl<typeof RepositoryService> {
   return {
-    listCatalogs: async ({ volume }) => ({ catalogs: await store.catalogs(volume) }),
+    listCatalogs: async ({ volume }) => ({
+      catalogs: await store.catalogs(volume),
+      clockMs: BigInt(Date.now()),
+    }),
     async changeCatalog({ repository, added, removed, prunedAtMs }) {
       const change = { added, removed, ...(prunedAtMs !== 0n && { prunedAtMs: Number(prunedAtMs) }) };
       return { catalog: await store.change(repository, change) };

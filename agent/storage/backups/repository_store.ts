@@ -38,7 +38,7 @@ const CATALOG = "catalog.json";
 const DRAFTS = "drafts";
 const CHUNK_BYTES = 262_144;
 
-/** Change to a repository's catalog: a new backup, ids of removed snapshots, and the time of a pruning. */
+/** Change to a repository's catalog: a new or changed backup, ids of removed snapshots, and the time of a pruning. */
 export interface CatalogChange {
   added?: Backup;
   removed?: readonly string[];
@@ -94,7 +94,8 @@ export class RepositoryStore {
       });
       if (added !== undefined) {
         const snapshot = this.#filePath(repository, { type: "snapshots", name: added.snapshot });
-        if (await Deno.stat(snapshot).catch(ignoreMissing) === undefined) {
+        const isNew = !catalog.backups.some((each) => each.snapshot === added.snapshot);
+        if (isNew && await Deno.stat(snapshot).catch(ignoreMissing) === undefined) {
           throw new RuntimeError(
             "precondition",
             `Cannot add a backup to "${repository}": its snapshot is missing`,
@@ -104,7 +105,7 @@ export class RepositoryStore {
       }
       const changed = create(BackupCatalogSchema, {
         ...catalog,
-        backups: left,
+        backups: left.sort((a, b) => Number(a.atMs - b.atMs)),
         prunedAtMs: prunedAtMs === undefined ? catalog.prunedAtMs : BigInt(prunedAtMs),
       });
       await this.replace(changed);

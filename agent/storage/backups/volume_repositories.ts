@@ -119,7 +119,9 @@ export class VolumeRepositories {
       others: core.arbiters(`backup/${key.repository}`, CONSIDERED).filter((id) =>
         id !== nodeId && !leaving.includes(id)
       ),
-      full: new Set([...this.#full].filter(([, sinceMs]) => nowMs() - sinceMs < FULL_MS).map(([id]) => id)),
+      full: new Set(
+        [...this.#full].filter(([, sinceMs]) => Math.abs(nowMs() - sinceMs) < FULL_MS).map(([id]) => id),
+      ),
       isMirror(id, first) {
         const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
         return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, keep);
@@ -313,7 +315,8 @@ export class VolumeRepositories {
   ): Promise<void> {
     const { repositoryNodes, restic, nowMs, log } = this.#options;
     const { repository, files } = open;
-    if (nowMs() - Number(prunedAtMs) < PRUNE_MS) return;
+    // A time in the future comes from a clock that was ahead.
+    if (Math.abs(nowMs() - Number(prunedAtMs)) < PRUNE_MS) return;
     try {
       if (prunedAtMs !== 0n) {
         // Snapshots of interrupted backups.
@@ -398,7 +401,7 @@ export function choosePlaces(
   const reachable = places.filter(({ unreachableSinceMs }) => unreachableSinceMs === undefined)
     .sort((a, b) => b.newestMs - a.newestMs).map(({ nodeId }) => nodeId);
   const awaited = places.filter(({ unreachableSinceMs }) => {
-    return unreachableSinceMs !== undefined && nowMs - unreachableSinceMs < REPLACE_PLACE_MS;
+    return unreachableSinceMs !== undefined && Math.abs(nowMs - unreachableSinceMs) < REPLACE_PLACE_MS;
   });
   const isFull = (id: string) => full.has(id);
   const isFree = (id: string) => !isFull(id);

@@ -81,6 +81,28 @@ export function isReplaced(
   return isIn({ afterMs: replacedAfterMs, untilMs: replacedUntilMs }) && !keptSpans.some(isIn);
 }
 
+/** Returns all times in a restore history. */
+export function historyTimes(
+  { restoredAtMs, replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
+): number[] {
+  const kept = keptSpans.flatMap(({ afterMs, untilMs }) => [afterMs, untilMs]);
+  return [restoredAtMs, replacedAfterMs, replacedUntilMs, ...kept];
+}
+
+/** Returns a restore history in which the keys of `corrected` are replaced by its values. That must keep the order of all times. */
+export function redateHistory(history: Rewind, corrected: ReadonlyMap<number, number>): Rewind {
+  const redate = (atMs: number) => corrected.get(atMs) ?? atMs;
+  return {
+    restoredAtMs: redate(history.restoredAtMs),
+    replacedAfterMs: redate(history.replacedAfterMs),
+    replacedUntilMs: redate(history.replacedUntilMs),
+    keptSpans: history.keptSpans.map(({ afterMs, untilMs }) => ({
+      afterMs: redate(afterMs),
+      untilMs: redate(untilMs),
+    })),
+  };
+}
+
 /** Returns the description of a copy that is made for the epoch after `current`. */
 export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): VolumeCopy {
   return { id, volumeId: current.id, generation: current.generation, epoch: current.epoch + 1 };

@@ -213,7 +213,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * Backup: times of which all its volumes have a backup.
+   * Backup: at first, times of its volumes that are ahead of `clock_ms`; in the end, times of which all its volumes have a backup.
    *
    * @generated from field: repeated int64 times = 5;
    */

@@ -1,0 +1,142 @@
+/**
+ * Corrects the times that a clock has left while it was ahead. Times order and identify restore points, so without that all later backups
+ * would have to be dated in the future too. The wrong times move to just before the next backup, in their order: the data is at least that
+ * old. Nothing is deleted for its date. Times are milliseconds since the epoch.
+ *
+ * @module
+ */
+import { EARLIEST_NOW_MS } from "../../cluster/peer/certificate.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { historyTimes, redateHistory } from "../volumes/core/epochs.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { BackupRecords } from "./backup_records.ts";
+import { isCovered, MAX_DATE_MS, type Retention } from "./catalog.ts";
+import type { Participant } from "./joint_run.ts";
+import { MAX_AHEAD_MS } from "./limits.ts";
+import type { RepositoryNodes } from "./repository_nodes.ts";
+import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
+
+export interface FutureTimesOptions {
+  core: Pick<ClusterCore, "nodes">;
+  repositories: Pick<VolumeRepositories, "catalogs">;
+  repositoryNodes: Pick<RepositoryNodes, "change" | "clockMs">;
+  backupRecords: Pick<BackupRecords, "places">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+  registers: Pick<Registers, "change">;
+  nowMs: () => number;
+}
+
+/** The volumes of a backup on all nodes, and this node's side of it. */
+type Run = Pick<Retention, "volumes" | "isWhole"> & Participant;
+
+/** What the participants of a backup have agreed on. */
+export interface Dating {
+  /** The times to correct, oldest first. */
+  future: number[];
+  /** Earliest time of the new backup, which leaves room for them after all others. */
+  earliestMs: number;
+}
+
+/** The report of a participant that cannot correct its times now, so that none does. */
+const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
+
+/** Finds and corrects the future times of this node's volumes, as a part of their backup. */
+export class FutureTimes {
+  readonly #options: FutureTimesOptions;
+
+  constructor(options: FutureTimesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Passes a barrier. A time counts as wrong only by the clocks of all nodes that hold the volumes or store their backups, because to a
+   * clock that is behind, the right times look the same.
+   */
+  async agree(open: readonly OpenRepository[], run: Run): Promise<Dating> {
+    const known = open.flatMap(({ volume, catalog }) => [
+      ...catalog.backups.map(({ atMs }) => Number(atMs)),
+      ...this.#historyOf(volume.id),
+    ]);
+    const clockMs = this.#options.nowMs();
+    const own = known.some(isAheadOf(clockMs)) ? await this.#examine(open, run) : { times: [], clockMs };
+    const reports = await run.barrier({ times: own.times.map(BigInt), clockMs: BigInt(own.clockMs) });
+    const isAhead = isAheadOf(Math.max(...reports.map((each) => Number(each.clockMs))));
+    const future = new Set(reports.flatMap(({ times }) => times.map(Number)).filter(isAhead));
+    const newestMs = Math.max(0, ...known.filter((atMs) => !future.has(atMs)));
+    return {
+      future: [...future].sort((a, b) => a - b),
+      earliestMs: Math.min(newestMs + future.size + 1, MAX_DATE_MS),
+    };
+  }
+
+  /**
+   * Replaces times in all catalogs of a volume, and in its history of restores. All volumes must have the new backup by now, because an
+   * interruption splits the restore points concerned.
+   */
+  async correct(
+    { volume, repository }: OpenRepository,
+    { corrected, signal }: { corrected: ReadonlyMap<number, number>; signal: AbortSignal },
+  ): Promise<void> {
+    const { repositories, repositoryNodes, volumeRecords, registers } = this.#options;
+    if (corrected.size === 0) return;
+    for (const { place, catalog } of await repositories.catalogs(volume.id, signal)) {
+      for (const backup of catalog.backups) {
+        const atMs = corrected.get(Number(backup.atMs));
+        if (atMs === undefined) continue;
+        const added = { ...backup, atMs: BigInt(atMs) };
+        await repositoryNodes.change(place.nodeId, { repository, added }, { signal });
+      }
+    }
+    const known = volumeRecords.get(volume.id);
+    if (known === undefined || !historyTimes(known).some((atMs) => corrected.has(atMs))) return;
+    await registers.change(
+      known,
+      (current) =>
+        current.copyId === known.copyId ? { ...current, ...redateHistory(current, corrected) } : undefined,
+    );
+  }
+
+  /** Returns the latest clock of this node and those with its backups, and the times that are ahead of it. */
+  async #examine(open: readonly OpenRepository[], run: Run): Promise<{ times: number[]; clockMs: number }> {
+    const { core, repositories, repositoryNodes, backupRecords, nowMs } = this.#options;
+    const stored = [];
+    for (const { volume } of open) {
+      const catalogs = await repositories.catalogs(volume.id, run.signal);
+      // A node that returned with the old times would seem to have the newest backup.
+      if (catalogs.length < backupRecords.places(volume.id).length) return POSTPONED;
+      stored.push(...catalogs);
+    }
+    const places = [...stored.map(({ place }) => place), ...open.flatMap(({ places }) => places)];
+    const clockMs = Math.max(
+      nowMs(),
+      ...await Promise.all(places.map((place) => repositoryNodes.clockMs(place, run))),
+    );
+    // A power cut can reset all clocks at once.
+    if (clockMs < EARLIEST_NOW_MS) return POSTPONED;
+    const isAhead = isAheadOf(clockMs);
+    const backups = stored.flatMap(({ catalog }) => catalog.backups).filter(({ atMs }) =>
+      isAhead(Number(atMs))
+    );
+    if (!backups.every((backup) => isCovered(backup, run))) return POSTPONED;
+    const history = open.flatMap(({ volume }) => this.#historyOf(volume.id)).filter(isAhead);
+    // A node that has died during a restore recognizes its outcome by these times.
+    const isAnyAway = core.nodes().some(({ life }) => life === "stale" || life === "failed");
+    if (history.length > 0 && isAnyAway) return POSTPONED;
+    return { times: [...new Set([...backups.map(({ atMs }) => Number(atMs)), ...history])], clockMs };
+  }
+
+  #historyOf(volumeId: string): number[] {
+    const register = this.#options.volumeRecords.get(volumeId);
+    return register === undefined ? [] : historyTimes(register);
+  }
+}
+
+/** Maps each future time to its replacement, given the time of the new backup. */
+export function corrections({ future }: Dating, atMs: number): Map<number, number> {
+  return new Map(future.map((wrongMs, i) => [wrongMs, atMs - future.length + i]));
+}
+
+function isAheadOf(clockMs: number): (atMs: number) => boolean {
+  return (atMs) => atMs > clockMs + MAX_AHEAD_MS;
+}
