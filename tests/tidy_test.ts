@@ -34,7 +34,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/private_address.ts",
     "runtime/network/subnet.ts",
   ],
-  "agent/api/dashboard": ["proto"],
+  "agent/api/dashboard": ["proto", "agent/operations/loss/list/grouping.ts"],
   "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],
   "agent/cluster/records/core": ["gossip/random.ts"],
   "gossip": [],

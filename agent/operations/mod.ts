@@ -128,7 +128,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   const { survey, prober } = stack.add(
     openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
   );
-  const { snapshots } = stack.add(openLoss({
+  const { snapshots, list } = stack.add(openLoss({
     ports,
     trial,
     settings,
@@ -186,8 +186,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
       nodeId,
       cluster,
       records,
-      snapshots,
-      appStates: apps.states,
+      list,
       log,
     }),
   );

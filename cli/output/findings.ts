@@ -4,29 +4,20 @@
  * @module
  */
 import type { Finding } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { likeGroups, someOf, withoutSubject } from "../../runtime/lib/wording/repeats.ts";
+import { likeGroups, someOf } from "../../runtime/lib/wording/repeats.ts";
+import {
+  type Cause,
+  causesOf,
+  sharedOf,
+  STATUSES,
+  worstStatus,
+} from "../../agent/operations/loss/list/grouping.ts";
 import { printable } from "./mod.ts";
 
-/** The most severe first. */
-const STATUSES = ["critical", "warning", "ok"] as const;
 /** Maximum number of lines with the same status and topic, and of the effects of one cause with the same topic. */
 const MAX_SIMILAR = 10;
 /** Maximum length of the text of a finding, and of its remedy. */
 const MAX_TEXT_LENGTH = 2_000;
-
-type Status = typeof STATUSES[number];
-
-/** One or more like findings, and those that they cause. `status` is the worst of them all. */
-interface Cause {
-  status: Status;
-  findings: Finding[];
-  effects: Finding[];
-}
-
-/** Returns the worst status of some findings. */
-export function worstStatus(findings: readonly Finding[]): Status {
-  return STATUSES.find((each) => findings.some(({ status }) => status === each)) ?? "ok";
-}
 
 /** Formats a summary that counts the causes, and then these. With `isWhole`, each finding is counted and printed by itself. */
 export function findingsText(findings: readonly Finding[], { isWhole }: { isWhole: boolean }): string {
@@ -63,18 +54,6 @@ export function adviceText(
   return [shown([text, remedy]).join(". Remedy: "), ...shown(commands)].join("\n    ");
 }
 
-function causesOf(findings: readonly Finding[]): Cause[] {
-  const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
-  const roots = new Set(findings.filter(({ cause }) => cause === "").map(keyOf));
-  const byCause = Map.groupBy(findings, ({ cause }) => roots.has(cause) ? cause : "");
-  // A node that holds volumes fails with a worse status than another, but for the same reason.
-  const kindOf = (each: Finding) => `${each.topic === "unreachable" ? "" : each.status} ${likenessOf(each)}`;
-  return likeGroups(byCause.get("") ?? [], kindOf).map((like) => {
-    const effects = like.flatMap((each) => byCause.get(keyOf(each)) ?? []);
-    return { status: worstStatus([...like, ...effects]), findings: like, effects };
-  }).sort((a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status));
-}
-
 /** An effect ends with its cause, and so needs no remedy of its own. */
 function effectRows(effects: readonly Finding[]): string[][] {
   return [...Map.groupBy(effects, ({ topic }) => topic)].flatMap(([topic, same]) => {
@@ -102,13 +81,4 @@ function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | 
   const names = someOf(like.map(({ subject }) => subject));
   const sentence = text.startsWith("it ") ? `each of ${names}${text.slice(2)}` : `${names}: ${text}`;
   return { text: sentence, remedy, commands: like[0].commands };
-}
-
-function likenessOf(finding: Finding): string {
-  return JSON.stringify([finding.topic, sharedOf(finding), finding.commands]);
-}
-
-function sharedOf(finding: Finding): { text: string; remedy: string } {
-  const { text, remedy } = finding.summary ?? finding;
-  return { text: withoutSubject(text, finding.subject), remedy: withoutSubject(remedy, finding.subject) };
 }

@@ -1,35 +1,42 @@
-import { type Assessment, gistOf, keyOf, type Trouble } from "./troubles.ts";
+import type { Trouble as TroubleMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import { withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/repeats.ts";
+import { type Finding, identityOf } from "../loss/core/finding.ts";
+import type { Assessment } from "../loss/list/finding_list.ts";
 
 /** Longest time for which an alert that brings no news waits for others like it, milliseconds. */
 export const BATCH_MS = 600_000;
-/** Statuses of the troubles that one cause starts or ends one by one, as backups fall due and copies catch up. */
-const BATCHED = ["too few copies", "late"];
+/** Topics of the troubles that one cause starts or ends one by one, as backups fall due and copies catch up. */
+const BATCHED = ["copies", "backup"];
 
-/** The beginning, change or end of a trouble. */
+/** A finding as the webhook reports it. */
+export type Trouble = Omit<TroubleMessage, "$typeName">;
+
+/** The beginning, worsening or end of a trouble. */
 export interface Alert extends Trouble {
   state: "firing" | "resolved";
 }
 
-/** Decides which differences between the troubles and those that were reported have lasted long enough for an alert. */
+/** Decides which differences between the findings and those that were reported have lasted long enough for an alert. */
 export class AlertPlan {
   #sinceMs = new Map<string, number>();
 
   /** Returns the alerts that are due, again and again until `reported` reflects them. `nowMs` is monotonic. */
   due(
-    { troubles, undecided }: Assessment,
+    { findings, isOver }: Assessment,
     { reported, afterMs, nowMs }: { reported: readonly Trouble[]; afterMs: number; nowMs: number },
   ): Alert[] {
-    const [current, told] = [troubles, reported].map((all) =>
-      new Map(all.map((each) => [keyOf(each), each]))
-    );
+    const current = Map.groupBy(findings, identityOf);
+    const told = new Map(reported.map((each) => [identityOf(each), each]));
     const alerts: Alert[] = [];
-    for (const [key, trouble] of current) {
-      if (told.get(key)?.status !== trouble.status) alerts.push({ ...trouble, state: "firing" });
+    for (const [key, [worst]] of current) {
+      const isKnown = [worst.status, "critical"].includes(told.get(key)?.status ?? "");
+      if (!isKnown) alerts.push({ ...troubleOf(worst), state: "firing" });
     }
     for (const [key, trouble] of told) {
-      if (!current.has(key) && !undecided.has(key)) alerts.push({ ...trouble, state: "resolved" });
+      if (!current.has(key) && isOver(trouble)) alerts.push({ ...trouble, state: "resolved" });
     }
-    const changeOf = (alert: Alert) => `${keyOf(alert)} ${told.get(keyOf(alert))?.status} ${alert.state}`;
+    const changeOf = (alert: Alert) =>
+      `${identityOf(alert)} ${told.get(identityOf(alert))?.status} ${alert.state}`;
     this.#sinceMs = new Map(
       alerts.map(changeOf).map((change) => [change, this.#sinceMs.get(change) ?? nowMs]),
     );
@@ -41,7 +48,8 @@ export class AlertPlan {
       (like) => {
         const [first] = like;
         const { length } = likeTold.get(causeOf(first)) ?? [];
-        return BATCHED.includes(first.status) && length > (first.state === "firing" ? 0 : like.length) &&
+        return BATCHED.includes(first.topic) && first.aspect === "" &&
+          length > (first.state === "firing" ? 0 : like.length) &&
           like.every((alert) => ageOf(alert) < afterMs + BATCH_MS);
       },
     );
@@ -55,6 +63,25 @@ export class AlertPlan {
   }
 }
 
-function causeOf(trouble: Trouble): string {
-  return `${trouble.kind} ${trouble.status} ${gistOf(trouble)}`;
+/** Returns a text that is the same for like troubles of different subjects. */
+export function causeOf({ topic, status, gist }: Trouble): string {
+  return `${topic} ${status} ${gist}`;
+}
+
+function troubleOf(finding: Finding): Trouble {
+  const { topic, subject, aspect = "", status, text, cause = "", summary, commands = [] } = finding;
+  // A firewall's rules are not for a chat.
+  const remedy = commands.length > 0 ? `run "hypercore check", which prints the commands` : finding.remedy;
+  const gist = withoutVolumes(withoutSubject(summary?.text ?? text, subject));
+  return {
+    topic,
+    subject,
+    aspect,
+    status,
+    text,
+    remedy,
+    cause,
+    gist,
+    isProbed: finding.probedAtMs !== undefined,
+  };
 }

@@ -2,8 +2,8 @@ import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { TroubleSchema, type Webhook, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import type { Alert } from "./alert_plan.ts";
-import { keyOf, type Trouble } from "./troubles.ts";
+import type { Alert, Trouble } from "./alert_plan.ts";
+import { identityOf } from "../loss/core/finding.ts";
 
 const SETTINGS = "webhook/settings";
 const PROBLEM = "webhook/problem";
@@ -32,15 +32,12 @@ export class AlertRecords {
   }
 
   reported(): Trouble[] {
-    return this.#records.list(REPORTED).map(({ value }) => {
-      const { kind, subject, status, text } = fromBinary(TroubleSchema, value!);
-      return { kind, subject, status, text };
-    });
+    return this.#records.list(REPORTED).map(({ value }) => fromBinary(TroubleSchema, value!));
   }
 
   async markReported(alerts: readonly Alert[]): Promise<void> {
     await Promise.all(alerts.map(({ state, ...trouble }) => {
-      const key = REPORTED + createHash("sha256").update(keyOf(trouble)).digest("hex").slice(0, 32);
+      const key = REPORTED + createHash("sha256").update(identityOf(trouble)).digest("hex").slice(0, 32);
       if (state === "resolved") return this.#records.remove(key);
       return this.#records.put(key, toBinary(TroubleSchema, create(TroubleSchema, trouble)));
     }));

@@ -1,5 +1,5 @@
 /**
- * Alerts: what is in trouble now (troubles.ts), and the webhook that reports failures and recoveries once per cluster.
+ * Alerts: the webhook that reports what `hypercore check` finds wrong now, and its end, once per cluster.
  * The live node that ranks first sends (notifier.ts), and all members store what it has reported (alert_records.ts).
  * See docs/explanations/history.md.
  */
@@ -9,17 +9,15 @@ import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
-import type { Snapshots } from "../loss/snapshots.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { LOOK_MS, Notifier, type NotifierOptions } from "./notifier.ts";
-import { assess } from "./troubles.ts";
+import type { FindingList } from "../loss/list/finding_list.ts";
 import { payloadOf, post } from "./webhook.ts";
 
 export interface AlertsOptions {
@@ -28,14 +26,13 @@ export interface AlertsOptions {
   nodeId: string;
   cluster: Cluster;
   records: Records;
-  snapshots: Pick<Snapshots, "take">;
-  appStates: Pick<AppStates, "list">;
+  list: Pick<FindingList, "assess">;
   log: Log;
 }
 
 /** Opens the service for alerts. Its start begins the reports. */
 export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifier } {
-  const { config, nodeId, snapshots, appStates, log } = options;
+  const { config, nodeId, list, log } = options;
   const { core, view, recordSync, signal } = options.cluster;
   const senderId = () => core.arbiters("webhook", 1).at(0) ?? nodeId;
   const shared = {
@@ -48,7 +45,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
   };
   const notifier = new Notifier({
     ...shared,
-    assessment: () => assess(snapshots.take(), appStates.list("")),
+    assessment: () => list.assess(),
     isSender: () => !signal.aborted && senderId() === nodeId && !recordSync.isBehind,
     steadyMs: () => performance.now(),
     signal,

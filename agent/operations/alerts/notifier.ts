@@ -3,7 +3,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type Alert, AlertPlan } from "./alert_plan.ts";
 import type { AlertRecords } from "./alert_records.ts";
-import type { Assessment } from "./troubles.ts";
+import type { Assessment } from "../loss/list/finding_list.ts";
 import { type Origin, payloadOf, post } from "./webhook.ts";
 
 /** Interval at which the sender looks at the cluster, milliseconds. */

@@ -14,10 +14,10 @@ export class Receiver implements AsyncDisposable {
   });
   readonly url = `http://127.0.0.1:${this.#server.addr.port}/hook/s3cret`;
 
-  /** Each alert so far, as `STATE KIND SUBJECT`. */
+  /** Each alert so far, as `STATE TOPIC SUBJECT`. */
   get alerts(): string[] {
     return this.messages.flatMap(({ alerts }) =>
-      alerts.map(({ state, kind, subject }) => `${state} ${kind} ${subject}`)
+      alerts.map(({ state, topic, subject }) => `${state} ${topic} ${subject}`)
     );
   }
 

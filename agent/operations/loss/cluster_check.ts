@@ -4,7 +4,6 @@ import {
   LossPeerService,
   type NodeProbe,
   NodeProbeSchema,
-  type Outage,
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
@@ -46,13 +45,23 @@ import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
 import { withCauses } from "./core/causes.ts";
-import { downFindings, withDown } from "./core/down_findings.ts";
-import { entryFindings } from "./core/entry_findings.ts";
-import type { Finding } from "./core/finding.ts";
+import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
+import { type DomainAddresses, entryFindings } from "./core/entry_findings.ts";
+import { type Finding, identityOf } from "./core/finding.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
-import { compareFindings, nodeFinding, ownerFindings, ownerOf, problemsOf } from "./core/findings.ts";
+import {
+  compareFindings,
+  nodeFinding,
+  ownerFindings,
+  ownerOf,
+  problemsOf,
+  strandedFindings,
+} from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
-import { outageOf, strandedWorkloads } from "./core/outage.ts";
+import { withOutage } from "./list/outage_findings.ts";
+import type { ProbedFindings } from "./list/probed_findings.ts";
+import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Outage, outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
@@ -84,6 +93,7 @@ const MAX_OWN_ADDRESSES = 64;
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
+  probed: Pick<ProbedFindings, "set" | "needsTrials">;
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
   appHomes: Pick<AppHomes, "of" | "absences">;
@@ -100,6 +110,13 @@ export interface ClusterCheckOptions extends ProbeOptions {
   unconfirmed: Pick<UnconfirmedRecords, "list">;
 }
 
+/** Findings, and the state from which they were drawn. */
+export interface Look {
+  snapshot: Snapshot;
+  applications: readonly AppState[];
+  findings: Finding[];
+}
+
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
 export class ClusterCheck {
   readonly #options: ClusterCheckOptions;
@@ -110,30 +127,62 @@ export class ClusterCheck {
 
   /** Returns all findings, the most severe first. With `triesContainers`, each node starts a trial container. */
   async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Finding[]> {
-    const { snapshots, appStates, core } = this.#options;
-    const snapshot = snapshots.take();
-    const applications = appStates.list("");
-    const down = downFindings(applications, core.list());
+    const { snapshots } = this.#options;
+    const { snapshot, applications, down } = this.#state();
     const live = liveNodes(snapshot);
     const [, sampling, domains] = await Promise.all([
       snapshots.addBackups(snapshot, snapshot.volumes, signal),
-      this.#probeNetwork(snapshot, { triesContainer: triesContainers, signal }),
+      this.#probeNetwork(snapshot, { triesContainer: triesContainers, sendsPackets: true, signal }),
       resolveDomains(snapshot, { network: this.#options.domainNetwork, signal }),
     ]);
+    this.#keepProbed(snapshot, domains);
     const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     const findings = [
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
-      ...problemsOf(snapshot),
-      ...this.#homeFindings(),
-      ...this.#upkeepFindings(),
-      ...entryFindings(snapshot, domains),
-      ...visitorFindings(snapshot),
-      ...settingFindings(this.#options.settings.differing()),
+      ...this.#problems(snapshot, { applications, domains }),
       ...omissions,
       ...sampling,
     ].sort(compareFindings);
-    return withCauses(findings, { snapshot, applications });
+    return withOutage(withCauses(findings, { snapshot, applications }), await this.#outage(snapshot, signal));
+  }
+
+  /** Returns the findings that need no call to another node. The forecasts among them are not valid. */
+  look(): Look {
+    const { snapshot, applications, down } = this.#state();
+    const findings = [
+      ...withDown(strandedFindings(snapshot), down),
+      ...this.#problems(snapshot, { applications }),
+    ];
+    return { snapshot, applications, findings };
+  }
+
+  /** Like {@linkcode look}, with valid forecasts of applications and workloads, as far as they need no probes. */
+  async risks(signal: AbortSignal): Promise<Look> {
+    const { snapshots, config } = this.#options;
+    const { snapshot, applications, down } = this.#state();
+    snapshot.unprobed = { needsNoMajority: config.quorum === "any" };
+    await snapshots.addBackups(snapshot, snapshot.volumes, signal);
+    const { fates } = await this.#forecast(snapshot, liveNodes(snapshot), signal);
+    const findings = [
+      ...withDown(ownerFindings(snapshot, fates.flat()), down),
+      ...this.#problems(snapshot, { applications }),
+    ];
+    return { snapshot, applications, findings };
+  }
+
+  /**
+   * Renews the findings that only probes reveal. Connects to workloads only if an earlier finding calls for it, because some servers log
+   * or ban a client that keeps hanging up.
+   */
+  async probe(signal: AbortSignal): Promise<void> {
+    const { snapshots, domainNetwork, probed: { needsTrials } } = this.#options;
+    const snapshot = snapshots.take();
+    const [, domains] = await Promise.all([
+      this.#probeNetwork(snapshot, { triesContainer: needsTrials, sendsPackets: needsTrials, signal }),
+      resolveDomains(snapshot, { network: domainNetwork, signal }),
+    ]);
+    this.#keepProbed(snapshot, domains);
   }
 
   /**
@@ -149,7 +198,8 @@ export class ClusterCheck {
     const named = core.list().filter(({ workload }) =>
       workload.id === name || workload.sourceRequest?.name === name
     );
-    const down = downFindings(appStates.list(name), named);
+    const applications = appStates.list(name);
+    const down = downFindings(applications, named);
     const folders = this.#homeFindings(name);
     if (workloads.length + down.length + folders.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
@@ -181,6 +231,7 @@ export class ClusterCheck {
     );
     return [
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
+      ...degradedFindings(applications),
       ...omissions,
       ...folders,
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
@@ -191,9 +242,8 @@ export class ClusterCheck {
   }
 
   /** Returns what happens next to the workloads of the nodes that are unreachable now. Asks other nodes only if there are such workloads. */
-  async outage(signal: AbortSignal): Promise<Outage> {
-    const { snapshots, policies } = this.#options;
-    const snapshot = snapshots.take();
+  async outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
+    const { snapshots } = this.#options;
     const workloads = strandedWorkloads(snapshot);
     const live = liveNodes(snapshot);
     if (workloads.length > 0) {
@@ -202,13 +252,54 @@ export class ClusterCheck {
         snapshots.addBackups(snapshot, new Set(workloads.flatMap(({ volumes }) => volumes)), signal),
         this.#probe(probed.filter(({ life }) => life === "live"), { workloads, triesPorts: false, signal }),
       ]);
-      await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });
-      const judgeOf = policies.judges();
-      for (const workload of workloads.slice(0, Math.floor(MAX_JUDGED / snapshot.nodes.size))) {
-        workload.judge = await judgeOf(workload.request, workload.state.id);
-      }
+    }
+    return await this.#outage(snapshot, signal);
+  }
+
+  /** Like {@linkcode outage}, for a snapshot that has its probes and backups. */
+  async #outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
+    const workloads = strandedWorkloads(snapshot);
+    await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });
+    const judgeOf = this.#options.policies.judges();
+    for (const workload of workloads.slice(0, Math.floor(MAX_JUDGED / snapshot.nodes.size))) {
+      workload.judge = await judgeOf(workload.request, workload.state.id);
     }
     return outageOf(snapshot);
+  }
+
+  #state() {
+    const { snapshots, appStates, core } = this.#options;
+    const applications = appStates.list("", { hasUrls: false });
+    return { snapshot: snapshots.take(), applications, down: downFindings(applications, core.list()) };
+  }
+
+  /** Returns all findings but those that say whether each application and workload runs, and would survive a node. */
+  #problems(
+    snapshot: Snapshot,
+    { applications = [], domains = [] }: {
+      applications?: readonly AppState[];
+      domains?: readonly DomainAddresses[];
+    },
+  ): Finding[] {
+    return [
+      ...degradedFindings(applications),
+      ...problemsOf(snapshot),
+      ...this.#homeFindings(),
+      ...this.#upkeepFindings(),
+      ...entryFindings(snapshot, domains),
+      ...visitorFindings(snapshot),
+      ...settingFindings(this.#options.settings.differing()),
+    ];
+  }
+
+  /** Stores the findings that a snapshot would lack without its probes. */
+  #keepProbed(snapshot: Snapshot, domains: readonly DomainAddresses[]): void {
+    const unasked = { probe: undefined, probeFailure: undefined, packets: undefined, blocks: undefined };
+    const nodes = new Map(snapshot.nodes.entries().map(([id, node]) => [id, { ...node, ...unasked }]));
+    const isTrouble = ({ status }: Finding) => status !== "ok";
+    const known = new Set(this.#problems({ ...snapshot, nodes }, {}).filter(isTrouble).map(identityOf));
+    const found = this.#problems(snapshot, { domains }).filter(isTrouble);
+    this.#options.probed.set(found.filter((each) => !known.has(identityOf(each))), snapshot);
   }
 
   #upkeepFindings(): Finding[] {
@@ -326,7 +417,11 @@ export class ClusterCheck {
   /** Adds what the nodes find out about the network to their descriptions. Returns a finding if that is only a sample of them. */
   async #probeNetwork(
     snapshot: Snapshot,
-    { triesContainer, signal }: { triesContainer: boolean; signal: AbortSignal },
+    { triesContainer, sendsPackets, signal }: {
+      triesContainer: boolean;
+      sendsPackets: boolean;
+      signal: AbortSignal;
+    },
   ): Promise<Finding[]> {
     const { nodeId, survey } = this.#options;
     const live = liveNodes(snapshot);
@@ -345,7 +440,7 @@ export class ClusterCheck {
         probeOf(from)?.tunnelPaths.find(({ nodeId }) => nodeId === to)?.status === "up",
     }));
     const [reports] = await Promise.all([
-      survey.probe(sample.map(({ id }) => id), { groundwork, signal }),
+      survey.probe(sendsPackets ? sample.map(({ id }) => id) : [], { groundwork, signal }),
       groundwork,
     ]);
     for (const node of sample) node.packets = reports.get(node.id);

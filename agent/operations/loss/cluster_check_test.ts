@@ -21,7 +21,11 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
   const judge = () => (count.evaluations++, () => void count.looks++);
   const check = new ClusterCheck(fake<ClusterCheckOptions>({
     nodeId: "another",
-    snapshots: { take: () => scene, addBackups: () => Promise.resolve() },
+    snapshots: {
+      take: () => ({ ...scene, headcount: scene.headcount }),
+      addBackups: () => Promise.resolve(),
+    },
+    probed: { set() {} },
     apps: { names: new Set() },
     homes: { nodes: () => [], former: () => [] },
     appHomes: { absences: () => [], of: () => undefined },

@@ -5,7 +5,6 @@ import type {
   LossPeerService,
   LossPlanSchema,
   LossService,
-  Outage,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { probeNode, type ProbeOptions } from "./cluster_check.ts";
 import {
@@ -17,24 +16,41 @@ import {
 } from "./node_loss.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { clientName } from "../../rpc/principal.ts";
+import { clientName, scopeOf } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { ClusterCheck } from "./cluster_check.ts";
 import { isGone, type LossPlan } from "./core/loss_plan.ts";
+import type { Finding } from "./core/finding.ts";
+import { downNodes } from "./core/outage.ts";
+import type { FindingList } from "./list/finding_list.ts";
+import type { Interest } from "./list/own_findings.ts";
+import type { Snapshots } from "./snapshots.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeLoss } from "./node_loss.ts";
 import { type CopyReportsOptions, listCopies } from "./copy_reports.ts";
 
 /** Returns the service of `hypercore check` and `hypercore node lost`. */
 export function lossService(
-  { check, loss }: { check: ClusterCheck; loss: NodeLoss },
+  { check, list, loss, snapshots, core }: {
+    core: Pick<ClusterCore, "list">;
+    check: ClusterCheck;
+    list: FindingList;
+    loss: NodeLoss;
+    snapshots: Snapshots;
+  },
 ): ServiceImpl<typeof LossService> {
   return {
     async check({ application, triesContainers }, { signal }) {
       const findings =
         await (application === "" ? check.all(signal, { triesContainers }) : check.of(application, signal));
-      return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
+      return responseOf(findings);
     },
-    getOutage: (_request, { signal }) => check.outage(signal),
+    async listFindings({ application }, context) {
+      const interest = interestOf(application, { scope: scopeOf(context), core });
+      return responseOf(await list.present(interest, context.signal));
+    },
+    listForecasts: async (_request, { signal }) => responseOf(await list.forecasts(signal)),
+    getOutage: () => ({ nodes: downNodes(snapshots.take()) }),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
       // Not limited: there are a few steps for each workload and volume, and none must be dropped.
@@ -64,14 +80,29 @@ export function withoutRules(response: CheckResponse): CheckResponse {
   return { ...response, findings };
 }
 
-/** Returns the part of an outage that concerns the scope of a token. */
-export function ownOutage(outage: Outage, scope: Scope): Outage {
+function responseOf(findings: readonly Finding[]) {
+  return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
+}
+
+/** Returns undefined for the whole cluster. */
+function interestOf(
+  application: string,
+  { scope, core }: { scope?: Scope; core: Pick<ClusterCore, "list"> },
+): Interest | undefined {
+  if (application !== "") {
+    const isPermitted = scope?.covers(application) ?? true;
+    return {
+      hasAllNodes: false,
+      covers: ({ topic, subject }) => isPermitted && topic === "application" && subject === application,
+    };
+  }
+  if (scope === undefined) return undefined;
+  // A workload without a name goes by its id, which a pattern could match by chance.
+  const named = new Set(core.list().map(({ workload }) => workload.sourceRequest?.name));
   return {
-    ...outage,
-    workloads: outage.workloads.filter(({ application, name }) =>
-      application ? scope.covers(application) : scope.coversWorkload(name)
-    ),
-    volumes: outage.volumes.filter(({ owner }) => scope.coversWorkload(owner)),
+    hasAllNodes: true,
+    covers: ({ topic, subject }) =>
+      topic === "application" ? scope.covers(subject) : named.has(subject) && scope.coversWorkload(subject),
   };
 }
 

@@ -1,10 +1,16 @@
 /**
  * What the loss of a node means: the forecast of `hypercore check`, what happens next in an outage, and the plan and steps of `hypercore node lost`.
  * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
- * cluster_check.ts and node_loss.ts carry them out. The automatic rescheduling after a failure is in agent/cluster/state/core/failover.ts.
+ * cluster_check.ts and node_loss.ts carry them out, and list/ keeps the findings current for the webhook and the dashboard.
+ * The automatic rescheduling after a failure is in agent/cluster/state/core/failover.ts.
  */
 
-import { CheckRequestSchema, LossPeerService, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import {
+  CheckRequestSchema,
+  ListFindingsRequestSchema,
+  LossPeerService,
+  LossService,
+} from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
@@ -41,7 +47,9 @@ import type { Survey } from "../connectivity/survey.ts";
 import type { Settings } from "../settings/mod.ts";
 import { ClusterCheck } from "./cluster_check.ts";
 import { limitUses } from "./limits.ts";
-import { lossPeerService, lossService, ownOutage, withoutRules } from "./loss_service.ts";
+import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
+import { FindingList } from "./list/finding_list.ts";
+import { ProbedFindings } from "./list/probed_findings.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
 import { storeLimits } from "./store_limits.ts";
@@ -85,7 +93,7 @@ export interface LossOptions {
 }
 
 /** Opens the services that forecast and declare the loss of nodes. */
-export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots } {
+export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots; list: FindingList } {
   const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
     options;
   const { volumes, copyFiles, registers, restic, offsite, revocation, tunnel, prober, survey, log } = options;
@@ -107,7 +115,9 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     log,
   });
   const limits = async () => [...await limitUses(options), ...storeLimits(records)];
+  const probed = new ProbedFindings(Date.now());
   const check = new ClusterCheck({
+    probed,
     ports: options.ports,
     config,
     dataDir,
@@ -141,6 +151,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     schedules: options.schedules,
     unconfirmed: revocation.unconfirmed,
   });
+  const list = new FindingList({ check, probed, log });
   const loss = new NodeLoss({
     nodeId,
     nodeName,
@@ -167,15 +178,22 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
   });
   return {
     snapshots,
+    list,
+    [Symbol.asyncDispose]: () => list[Symbol.asyncDispose](),
     clientApis: [clientApi(LossService, {
-      methods: lossService({ check, loss }),
+      methods: lossService({ check, list, loss, snapshots, core }),
       access: {
         check: { role: "read", scope: "request", filter: withoutRules },
-        getOutage: { role: "read", scope: "any", filter: ownOutage },
+        getOutage: { role: "read", scope: "any" },
+        listFindings: { role: "read", scope: "any" },
+        listForecasts: { role: "read" },
         planLoss: { role: "admin" },
         declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
       },
-      fields: [rules(CheckRequestSchema, { application: checkedApplication, triesContainers: "free" })],
+      fields: [
+        rules(CheckRequestSchema, { application: checkedApplication, triesContainers: "free" }),
+        rules(ListFindingsRequestSchema, { application: "free" }),
+      ],
     })],
     peerApis: [peerApi(LossPeerService, {
       methods: lossPeerService({

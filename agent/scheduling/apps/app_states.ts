@@ -62,15 +62,17 @@ export class AppStates {
 
   /**
    * Returns the application with this name and its revisions, or an empty list if it does not exist. If `application` is empty,
-   * returns all applications without their revisions, ordered by name.
+   * returns all applications without their revisions, ordered by name. Their URLs take the longest, and can be left out.
    */
-  list(application: string): AppState[] {
+  list(application: string, { hasUrls = true } = {}): AppState[] {
     const { store, core } = this.#options;
     // Made only if there is a mirrored volume, because it lists all nodes.
     let known: NodeReach | undefined;
     const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
-    if (application === "") return [...store.names].sort().flatMap((name) => this.#state(name, reach) ?? []);
-    const state = this.#state(application, reach);
+    if (application === "") {
+      return [...store.names].sort().flatMap((name) => this.#state(name, { reach, hasUrls }) ?? []);
+    }
+    const state = this.#state(application, { reach, hasUrls });
     if (state === undefined) return [];
     return [{ ...state, revisions: this.#revisions(application) }];
   }
@@ -86,7 +88,7 @@ export class AppStates {
     });
   }
 
-  #state(name: string, reach: NodeReach): AppState | undefined {
+  #state(name: string, { reach, hasUrls }: { reach: NodeReach; hasUrls: boolean }): AppState | undefined {
     const { store, core, urls } = this.#options;
     const record = store.record(name);
     if (record === undefined) return undefined;
@@ -109,7 +111,7 @@ export class AppStates {
       troubles: troubles.map(({ text }) => text),
       problem: rollout?.phase === "failed" ? rollout.problem + keptText(name, this.#options) : "",
       services,
-      urls: urls.of(name),
+      urls: hasUrls ? urls.of(name) : [],
       copies: shown?.copies,
     });
   }

@@ -3,7 +3,8 @@ import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { adviceText, findingsText, worstStatus } from "../../output/findings.ts";
+import { worstStatus } from "../../../agent/operations/loss/list/grouping.ts";
+import { adviceText, findingsText } from "../../output/findings.ts";
 import { printable } from "../../output/mod.ts";
 import type { NotePrinter } from "../apps/notes.ts";
 
@@ -35,13 +36,15 @@ export async function printForecast(
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    // Right after a deployment, the floating address has not followed the services yet.
-    for (const finding of findings.filter(({ topic }) => topic !== "visitors")) {
+    // Right after a deployment, the floating address has not followed the services yet. The deployment reports on itself.
+    for (
+      const finding of findings.filter(({ topic }) => !["visitors", "replicas", "rollout"].includes(topic))
+    ) {
       const text = adviceText(finding);
       if (finding.topic === "firewall") {
         await io.err(`warning: the firewall of ${printable(finding.subject)}: ${text}\n`);
       } else if (!hasFailed) {
-        const isForecast = !["", "down", "unhealthy"].includes(finding.outcome);
+        const { isForecast } = finding;
         await notes.print([{
           kind: finding.status === "ok" ? "detail" : isForecast ? "warning" : "problem",
           text,
@@ -56,12 +59,14 @@ export async function printForecast(
   }
 }
 
-function findingJson({ status, topic, subject, text, remedy, commands, outcome, maxLossMs, cause }: Finding) {
+function findingJson(finding: Finding) {
+  const { status, topic, subject, text, remedy, commands, outcome, maxLossMs, cause } = finding;
   return {
     status,
     topic,
     subject,
     cause: cause || undefined,
+    isForecast: finding.isForecast || undefined,
     outcome: outcome || undefined,
     maxLossSeconds: Math.ceil(Number(maxLossMs) / 1000) || undefined,
     text,

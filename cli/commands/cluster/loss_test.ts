@@ -12,6 +12,7 @@ const LOST = {
   text: "bad",
   remedy: "act",
   outcome: "lost",
+  isForecast: true,
 };
 
 Deno.test("check exits as a monitoring plugin does, and shortens many similar lines", async () => {

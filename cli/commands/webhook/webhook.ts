@@ -49,6 +49,6 @@ function statusText(status: WebhookStatus, { json }: Options): string {
   return formatLines([
     `${status.sender} reports problems that last ${status.afterSeconds}s`,
     status.problem || "the last message was delivered",
-    ...status.reported.map(({ kind, subject, text }) => `reported: ${kind} ${subject}: ${text}`),
+    ...status.reported.map(({ topic, subject, text }) => `reported: ${topic} ${subject}: ${text}`),
   ]);
 }

@@ -43,14 +43,15 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     const services = [{ name: "web", template: { imageRef: "missing:1", memory: 64 } }];
     await Array.fromAsync(apps.deploy({ application: { name: "shop", services } }));
     await reported(nodes, 1);
-    assert.deepEqual(about("shop"), ["firing rollout shop"]);
+    assert.deepEqual(about("shop"), ["firing application shop"]);
   });
 
   await t.step("each side of a partition reports the other, and nothing old again", async () => {
     const heal = isolate(sender, others);
     await reported(others, 2);
-    await reported([sender], 3);
-    assert.deepEqual(about(sender.name), [`firing node ${sender.name}`]);
+    await reported([sender], 4);
+    assert.deepEqual(about("cluster"), ["firing majority cluster"]);
+    assert.deepEqual(about(sender.name), [`firing unreachable ${sender.name}`]);
     assert.match(
       receiver.messages.findLast(({ node }) => node === sender.name)!.text,
       /reaches only 1 of 3 nodes/,
@@ -59,8 +60,8 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     const { host, port } = others[0].running.cluster.membership.self.address;
     await sender.running.cluster.membership.serf.retryJoin([`${host}:${port}`], { firstPauseMs: 20 });
     await reported(nodes, 1);
-    for (const { name } of nodes) assert.equal(about(name).at(-1), `resolved node ${name}`);
-    assert.deepEqual(about("shop"), ["firing rollout shop"]);
+    for (const { name } of nodes) assert.equal(about(name).at(-1), `resolved unreachable ${name}`);
+    assert.deepEqual(about("shop"), ["firing application shop"]);
   });
 
   await t.step("another node reports the end of what a stopped sender has reported", async () => {
@@ -68,6 +69,6 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     await reported(others, 2);
     await Array.fromAsync(clientOf(others[0], AppService).remove({ application: "shop" }));
     await reported(others, 1);
-    assert.deepEqual(about("shop"), ["firing rollout shop", "resolved rollout shop"]);
+    assert.deepEqual(about("shop"), ["firing application shop", "resolved application shop"]);
   });
 });

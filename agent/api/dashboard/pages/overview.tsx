@@ -5,7 +5,7 @@ import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
 import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status } from "../components/status.tsx";
-import { ClusterTroubles } from "./trouble_list.tsx";
+import { Troubles } from "./trouble_list.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { LatestEvents } from "./timeline.tsx";
 
@@ -35,7 +35,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   return (
     <>
       <h1>Cluster</h1>
-      <ClusterTroubles cluster={cluster} />
+      <Troubles cluster={cluster} />
       <dl class="tiles">
         <Tile
           title="Nodes"

@@ -1,130 +1,146 @@
 import { Fragment } from "preact";
-import { useRef, useState } from "preact/hooks";
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { Finding, Outage } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { api, isDenied } from "../api.ts";
+import { useState } from "preact/hooks";
+import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { likeGroups } from "../../../../runtime/lib/wording/repeats.ts";
+import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/grouping.ts";
+import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";
-import { type Fetched, useFetched, usePeriod } from "../components/use_fetched.ts";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { formatClock } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { versionOf } from "./app_list.tsx";
-import { type Line, type Subject, type Trouble, troublesOf, troublesOfApp } from "./troubles.ts";
 
 /** Number of causes, of lines of a cause, and of subjects of a line that are shown without a click. */
 const SHOWN = 6;
-/** Interval of the check, which calls every node, milliseconds. */
-const CHECK_MS = 60_000;
-/** Interval of the questions about an outage, and of the check while copies catch up, milliseconds. */
-const OUTAGE_MS = 15_000;
+/** Intervals at which findings and forecasts are fetched without a visible change, milliseconds. */
+const FINDINGS_MS = 15_000;
+const FORECASTS_MS = 60_000;
 
-/** What needs attention in the cluster, grouped by cause. */
-export function ClusterTroubles({ cluster }: { cluster: Cluster }) {
-  const isCatchingUp = useRef(false);
-  const period = usePeriod(isCatchingUp.current ? OUTAGE_MS : CHECK_MS);
-  const apps = useFetched((signal) => api.apps.list({}, { signal }), `${period} ${versionOf(cluster)}`);
-  const outage = useOutage(cluster);
-  const isSwitching = outage.value?.workloads.some(({ outcome }) => outcome === "switches") === true;
-  const situation = `${cluster.downNodes.map(({ id }) => id)} ${isSwitching}`;
-  // Results from before a failure or a switch would be false.
-  const check = useFetched(
-    async (signal) => ({ situation, findings: await findings(signal) }),
-    `${period} ${situation}`,
-  );
-  const current = check.value?.situation === situation ? check.value.findings : [];
-  isCatchingUp.current = current.some(({ text }) => text.includes("is catching up"));
-  const troubles = troublesOf({
-    nodes: cluster.nodes,
-    workloads: cluster.workloads,
-    apps: apps.value?.applications ?? [],
-    outage: outage.value,
-    findings: current,
-  });
-  return <TroubleList troubles={troubles} problem={apps.problem ?? outage.problem ?? check.problem} />;
+interface View {
+  cluster: Cluster;
+  limit: number;
 }
 
-/** What needs attention in one application, grouped by cause. */
-export function AppTroubles({ cluster, app }: { cluster: Cluster; app: AppState }) {
-  const { value: outage, problem } = useOutage(cluster);
-  const troubles = troublesOfApp(app, { nodes: cluster.nodes, workloads: cluster.workloads, outage });
-  return <TroubleList troubles={troubles} problem={problem} />;
-}
-
-/** Hook that returns what happens next to the workloads of unreachable nodes. */
-function useOutage(cluster: Cluster): Fetched<Outage> {
-  const down = cluster.downNodes.map(({ id, status }) => `${id} ${status}`);
-  const pending = down.length === 0 ? [] : cluster.workloads.values()
-    .filter((each) => toneOf(statusOf(each)) !== "good").map((each) => `${each.id} ${statusOf(each)}`);
-  const period = usePeriod(down.length === 0 ? CHECK_MS : OUTAGE_MS);
-  return useFetched((signal) => api.loss.getOutage({}, { signal }), [period, ...down, ...pending].join());
-}
-
-/** Returns the results of the check; none for a token with a scope, which may not see them. */
-async function findings(signal: AbortSignal): Promise<Finding[]> {
-  try {
-    return (await api.loss.check({}, { signal })).findings;
-  } catch (error) {
-    if (isDenied(error)) return [];
-    throw error;
-  }
-}
-
-function TroubleList({ troubles, problem }: { troubles: readonly Trouble[]; problem?: string }) {
+/** The findings of `hypercore check`, grouped by cause: of the cluster, with its forecasts, or of one application. */
+export function Troubles({ cluster, application }: { cluster: Cluster; application?: string }) {
   const [limit, setLimit] = useState(SHOWN);
-  if (troubles.length === 0 && problem === undefined) return null;
-  const isCut = troubles.length > limit ||
-    troubles.some(({ lines }) =>
-      lines.length > limit || lines.some(({ subjects }) => subjects.length > limit)
-    );
+  const unwell = cluster.workloads.values().filter((each) =>
+    ["bad", "warn"].includes(toneOf(statusOf(each)))
+  );
+  const present = useFetched(
+    (signal) => api.loss.listFindings({ application }, { signal }),
+    [usePeriod(FINDINGS_MS), versionOf(cluster, application), ...unwell.map(({ id }) => id)].join(),
+  );
+  const findings = present.value?.findings ?? [];
+  const situation = findings.map(({ topic, subject }) => `${topic} ${subject}`).join();
+  const forecast = useFetched(
+    async (signal) =>
+      application ? undefined : { situation, ...await api.loss.listForecasts({}, { signal }) },
+    `${usePeriod(FORECASTS_MS)} ${situation}`,
+  );
+  // Forecasts from before a failure or a switch would be false, and a token with a scope gets none.
+  const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
+  const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
+  const causes = causesOf(findings);
+  if (causes.length + risks.length === 0 && problem === undefined) return null;
+  const lists = [
+    risks,
+    causes.map(({ findings }) => findings),
+    ...causes.map(({ effects }) => linesOf(effects)),
+  ];
+  const isCut = [...lists, ...lists.flat()].some(({ length }) => length > limit);
+  const view = { cluster, limit };
   return (
-    <section class={troubles.some(({ tone }) => tone === "bad") ? "panel troubles urgent" : "panel troubles"}>
+    <section class={causes.at(0)?.status === "critical" ? "panel troubles urgent" : "panel troubles"}>
       <h2>Needs attention</h2>
       <ul>
-        {troubles.slice(0, limit).map(({ tone, title, route, lines, next }) => (
-          <li key={title}>
-            <h3 class={`status ${tone}`}>
-              <Name name={title} route={route} />
-            </h3>
-            {lines.length > 0 && (
-              <ul>
-                {lines.slice(0, limit).map((line) => <LineItem key={line.text} line={line} limit={limit} />)}
-              </ul>
-            )}
-            {next && <p>{next}</p>}
+        {causes.slice(0, limit).map((cause, at) => <CauseItem key={at} cause={cause} {...view} />)}
+        {risks.length > 0 && (
+          <li>
+            <h3 class="status warn">At risk if {cluster.downNodes.length > 0 ? "another" : "a"} node dies</h3>
+            <Lines lines={risks} hasRemedies {...view} />
           </li>
-        ))}
+        )}
         {problem && <li class="problem">This list may be incomplete. {problem}</li>}
       </ul>
-      {isCut && (
-        <button
-          type="button"
-          class="quiet"
-          onClick={() => setLimit(Infinity)}
-        >
-          Show all
-        </button>
-      )}
+      {isCut && <button type="button" class="quiet" onClick={() => setLimit(Infinity)}>Show all</button>}
     </section>
   );
 }
 
-function LineItem({ line: { subjects, text }, limit }: { line: Line; limit: number }) {
+function CauseItem({ cause: { status, findings, effects }, ...view }: View & { cause: Cause }) {
+  const [{ commands, probedAtMs }] = findings;
+  const { text, remedy } = wordingOf(findings);
+  const [claim, ...details] = text.split(": ");
   return (
     <li>
-      {subjects.slice(0, limit).map(({ name, route }, at) => (
-        <Fragment key={name}>
-          {at > 0 && ", "}
-          <Name name={name} route={route} />
-        </Fragment>
-      ))}
-      {subjects.length > limit && ` and ${subjects.length - limit} more`}
-      {subjects.length > 0 && text !== "" && ": "}
-      {text}
+      <h3 class={`status ${toneOf(status)}`}>
+        <Statement like={findings} text={claim} {...view} />
+        {details.length > 0 && <span class="details">: {details.join(": ")}</span>}
+      </h3>
+      {effects.length > 0 && <Lines lines={linesOf(effects)} {...view} />}
+      {remedy && <p>What to do: {remedy}{commands.length > 0 && `: ${commands.join("; ")}`}</p>}
+      {probedAtMs > 0 && (
+        <p>
+          As of {formatClock(probedAtMs)}. To look again now, run "hypercore check" on{" "}
+          {view.cluster.servedBy}.
+        </p>
+      )}
     </li>
   );
 }
 
-/** A name that links to its page, unless that is the current one. */
-function Name({ name, route }: Subject) {
-  const link = route && linkTo(...route);
-  return link === undefined || link === location.hash ? <>{name}</> : <a href={link}>{name}</a>;
+function Lines({ lines, hasRemedies, ...view }: View & { lines: Finding[][]; hasRemedies?: boolean }) {
+  return (
+    <ul>
+      {lines.slice(0, view.limit).map((like, at) => {
+        const { text, remedy } = wordingOf(like);
+        return (
+          <li key={at}>
+            <Statement like={like} text={hasRemedies && remedy ? `${text} → ${remedy}` : text} {...view} />
+          </li>
+        );
+      })}
+    </ul>
+  );
+}
+
+/** The subjects of like findings, and their text. A single subject takes the place of "it", as in "n1 is down". */
+function Statement({ like, text, cluster, limit }: View & { like: readonly Finding[]; text: string }) {
+  return (
+    <>
+      {like.slice(0, limit).map((finding, at) => {
+        const link = linkOf(finding, cluster);
+        return (
+          <Fragment key={at}>
+            {at > 0 && ", "}
+            {link === undefined || link === location.hash
+              ? finding.subject
+              : <a href={link}>{finding.subject}</a>}
+          </Fragment>
+        );
+      })}
+      {like.length > limit && ` and ${like.length - limit} more`}
+      {`: ${text}`.replace(/^: it /, like.length === 1 ? " " : ": each ")}
+    </>
+  );
+}
+
+function linesOf(findings: readonly Finding[]): Finding[][] {
+  return likeGroups(findings, (each) => JSON.stringify(sharedOf(each)));
+}
+
+function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy"> {
+  return like.length === 1 ? like[0] : sharedOf(like[0]);
+}
+
+/** Returns the link to the page of a finding's subject; undefined if it has none. */
+function linkOf({ topic, subject }: Finding, { nodes, workloads }: Cluster): string | undefined {
+  if (["application", "replicas", "rollout"].includes(topic)) return linkTo("apps", subject);
+  if (topic === "workload") {
+    const workload = workloads.values().find(({ id, name }) => (name || id) === subject);
+    return workload && linkTo("workloads", workload.id);
+  }
+  return nodes.values().some(({ name }) => name === subject) ? linkTo("nodes", subject) : undefined;
 }

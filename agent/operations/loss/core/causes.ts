@@ -11,7 +11,7 @@ import { homeOf } from "./outage.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 
 /** Topics of the findings that say that a node has failed, the more exact one first. */
-const FAILURES = ["condition", "unreachable"];
+export const FAILURES = ["condition", "unreachable"];
 
 /** Returns the findings of a whole cluster, each effect with its `cause`. What a failed node explains only in part has none. */
 export function withCauses(
@@ -40,8 +40,18 @@ export function withCauses(
     );
     return causes.includes(undefined) ? [] : causes as string[];
   };
+  const causesOfShortage = ({ subject }: Finding) => {
+    const missing = (services.get(subject) ?? []).filter(({ ready }) => ready > 0).map((service) => {
+      const ids = (byOwner.get(`application ${subject}`) ?? [])
+        .filter(({ state }) => service.workloadIds.includes(state.id))
+        .flatMap((each) => neededNodes(each, { snapshot, failures }).find((id) => failures.has(id)) ?? []);
+      return { ids, isExplained: service.ready + service.stopped + ids.length >= service.replicas };
+    });
+    return missing.every(({ isExplained }) => isExplained) ? missing.flatMap(({ ids }) => ids) : [];
+  };
   return findings.map((finding) => {
-    const { topic, subject, outcome, status, blamed = [] } = finding;
+    const { topic, subject, outcome, status } = finding;
+    const blamed = topic === "replicas" ? causesOfShortage(finding) : finding.blamed ?? [];
     const ids = status === "ok" ? [] : outcome === "down" ? causesOfOutage(finding) : blamed;
     const cause = ids.map((id) => failures.get(id)).find((key) => key !== undefined);
     return cause === undefined || cause === `${topic} ${subject}` ? finding : { ...finding, cause };

@@ -23,6 +23,25 @@ export function downFindings(
   return [...applications.flatMap(ofApplication), ...instances.flatMap(ofWorkload)];
 }
 
+/** Returns the warnings about applications that serve, but with too few healthy replicas, or not in the revision that was deployed. */
+export function degradedFindings(applications: readonly AppState[]): Finding[] {
+  return applications.flatMap((application) => {
+    const { name: subject, status, problem, troubles, revision } = application;
+    if (["failed", "rolling out", "removing"].includes(status)) return [];
+    const found: Finding[] = [];
+    const sentences = troubles.filter((text) => !isAboutDownService(text, application));
+    if (sentences.length > 0) {
+      found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(subject, sentences) });
+    }
+    if (problem !== "") {
+      const text = `its last update failed: ${problem}`;
+      const remedy = `correct that and deploy again; revision ${revision} stays in place until then`;
+      found.push({ status: "warning", topic: "rollout", subject, text, remedy });
+    }
+    return found;
+  });
+}
+
 /** Replaces the forecasts of what is down. One that already says so names the missing nodes, and stays with any other causes added. */
 export function withDown(forecasts: readonly Finding[], down: readonly Finding[]): Finding[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
@@ -43,7 +62,8 @@ function addsNews(causes: string, verdict: string): boolean {
     causes.split("; ").some((cause) => !cause.endsWith('" is unreachable'));
 }
 
-function ofApplication({ name, status, problem, troubles, services }: AppState): Finding[] {
+function ofApplication(application: AppState): Finding[] {
+  const { name, status, problem, troubles } = application;
   const line = { ...status === "unhealthy" ? UNHEALTHY : DOWN, topic: "application", subject: name };
   if (status === "failed") {
     return [{
@@ -52,10 +72,15 @@ function ofApplication({ name, status, problem, troubles, services }: AppState):
       remedy: "correct that and deploy it again, or remove it",
     }];
   }
-  const sentences = troubles.filter((text) =>
-    services.some(({ name, ready }) => ready === 0 && text.startsWith(`"${name}" `))
-  );
-  if (sentences.length === 0) return [];
+  const sentences = troubles.filter((text) => isAboutDownService(text, application));
+  return sentences.length === 0 ? [] : [{ ...line, ...wordingOf(name, sentences) }];
+}
+
+function isAboutDownService(sentence: string, { services }: AppState): boolean {
+  return services.some(({ name, ready }) => ready === 0 && sentence.startsWith(`"${name}" `));
+}
+
+function wordingOf(name: string, sentences: readonly string[]): Pick<Finding, "text" | "remedy" | "summary"> {
   const causes = mergeSentences(sentences);
   const reasons = new Set(sentences.map((text) => withoutVolumes(text.replace(/^\S+ /, ""))));
   const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
@@ -64,7 +89,7 @@ function ofApplication({ name, status, problem, troubles, services }: AppState):
     text: `it has a service that ${[...reasons].slice(0, MAX_CAUSES).join("; or ")}`,
     remedy: `see "hypercore apps APP" and "hypercore logs APP"`,
   };
-  return [{ ...line, text: causes.slice(0, MAX_CAUSES).join("; ") + more, remedy, summary }];
+  return { text: causes.slice(0, MAX_CAUSES).join("; ") + more, remedy, summary };
 }
 
 function ofWorkload(instance: ListedInstance): Finding[] {

@@ -96,6 +96,7 @@ function electionFinding(
   return {
     ...line,
     status: "warning",
+    isForecast: true,
     text: `${state}, and no other node can take over`,
     remedy: absent.length > 0
       ? `bring back ${someOf(absent)}`
@@ -126,6 +127,7 @@ function reachFindings(
     topic: "entry",
     subject,
     status: "warning",
+    aspect: "reach",
     text: `on ${someOf(group.map(({ name }) => name))}, ${reason}`,
     remedy: group[0].remedy,
   }));
@@ -137,7 +139,7 @@ function domainFindings(
 ): Finding[] {
   const runner = holderAmong(candidatesFor(COMMAND, entries));
   const floating = subjectsOf(entries);
-  const line = { topic: "domain", subject: domain };
+  const line = { topic: "domain", subject: domain, isForecast: true };
   for (const addresses of [ipv4, ipv6]) {
     const owners = addresses.map((address) =>
       members.filter(({ probe }) => probe?.addresses.includes(address))

@@ -7,6 +7,12 @@ export const STATUSES = ["ok", "warning", "critical"] as const;
 /** A line of `hypercore check`; see the message `Finding`. */
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
   status: typeof STATUSES[number];
+  /** Tells it from other findings with its topic and subject. Stays the same while the problem lasts. */
+  aspect?: string;
+  /** Set if it says what a failure would cost, and not what is wrong now. */
+  isForecast?: boolean;
+  /** Time of the probes that have revealed it, milliseconds since the epoch; absent if it is of this moment. */
+  probedAtMs?: number;
   commands?: string[];
   outcome?: Fate["outcome"] | "down" | "unhealthy";
   maxLossMs?: number;
@@ -14,4 +20,16 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   blamed?: readonly string[];
   cause?: string;
   summary?: { text: string; remedy: string };
+}
+
+/** What stays the same in a finding while its problem lasts. */
+export type Identity = Pick<Finding, "topic" | "subject" | "aspect">;
+
+export function identityOf({ topic, subject, aspect = "" }: Identity): string {
+  return `${topic} ${subject} ${aspect}`;
+}
+
+/** Reports whether a finding is neither a remark nor a forecast. */
+export function isWrongNow({ status, isForecast }: Finding): boolean {
+  return status !== "ok" && !isForecast;
 }

@@ -54,7 +54,7 @@ const LATE_INTERVALS = 2;
 
 /** Returns what happens if a node dies, from the fates that this causes. */
 export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
-  const line = { topic: "node", subject: name };
+  const line = { topic: "node", subject: name, isForecast: true };
   if (fates.length === 0) {
     return {
       ...line,
@@ -85,8 +85,7 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
 /** Returns the worst that one node's death causes to each application, and to each workload of `spawn`. */
 export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Finding[] {
   const fatesOf = Map.groupBy(fates, ({ workload }) => workload);
-  const byOwner = Map.groupBy(snapshot.workloads, (workload) => Object.values(ownerOf(workload)).join("/"));
-  return Array.from(byOwner.values(), (workloads) => {
+  return byOwner(snapshot).map((workloads) => {
     const line = ownerOf(workloads[0]);
     const down = downOf(snapshot, workloads);
     if (down !== undefined) return { ...line, ...down };
@@ -105,8 +104,21 @@ export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Findi
       remedy,
       summary,
       blamed,
+      isForecast: true,
     };
   });
+}
+
+/** Returns those of the {@linkcode ownerFindings} that are no forecast: of what no live node can run now. */
+export function strandedFindings(snapshot: Snapshot): Finding[] {
+  return byOwner(snapshot).flatMap((workloads) => {
+    const down = downOf(snapshot, workloads);
+    return down === undefined ? [] : { ...ownerOf(workloads[0]), ...down };
+  });
+}
+
+function byOwner({ workloads }: Snapshot): WorkloadInfo[][] {
+  return [...Map.groupBy(workloads, (workload) => Object.values(ownerOf(workload)).join("/")).values()];
 }
 
 /** Orders findings by severity, the worst first, and then by topic and subject. */
@@ -253,6 +265,7 @@ function majority({ headcount }: Snapshot): Finding[] {
   return [{
     status: isLost ? "critical" : "warning",
     topic: "majority",
+    isForecast: !isLost,
     subject: "cluster",
     text: `only ${alive} of ${known} members can be reached from this node${isLost ? "" : danger}`,
     remedy: `bring the others back; for those that do not return, ${adviseNodeLost()}`,
@@ -329,6 +342,7 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
       status: "warning",
       topic: "port",
       subject,
+      aspect: failure.split(":")[0],
       text: `it cannot open host port ${failure}`,
       remedy,
     });
@@ -415,7 +429,7 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
 }
 
 /** Says that a backup is late or, with a `problem`, fails. The words are the same for all workloads and volumes with that cause. */
-export function backupSummary(problem: string): string {
+function backupSummary(problem: string): string {
   if (problem === "") return "it has no recent backup";
   return `it cannot be backed up: ${
     withoutVolumes(problem.replace(/^.*Cannot back up volume "[^"]+": /s, ""))
@@ -423,7 +437,7 @@ export function backupSummary(problem: string): string {
 }
 
 /** Reports offsite backups that are late or fail. */
-export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
+function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
   const { completeAtMs, everyMs, problem } = offsite;
   const age = completeAtMs === undefined
@@ -462,7 +476,9 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
   return snapshot.volumes.flatMap((volume): Finding[] => {
     const { name: subject, holder, restoredAtMs } = volume.register;
     const alarm = divergence(subject);
-    if (alarm !== undefined) return [{ status: "critical", topic: "copies", subject, ...alarm }];
+    if (alarm !== undefined) {
+      return [{ status: "critical", topic: "copies", subject, aspect: "diverged", ...alarm }];
+    }
     const found: Finding[] = [];
     if (restoredAtMs > 0) {
       const remedy = `look at its data, and run "hypercore volume acknowledge ${subject}"`;
@@ -502,8 +518,10 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         blamed,
       });
     }
-    for (const text of mirrorWarnings(volume.register)) {
-      found.push({ status: "warning", topic: "copies", subject, text, remedy: "" });
+    for (const warning of mirrorWarnings(volume.register)) {
+      const [text, ...advice] = warning.split("; ");
+      const aspect = text.replace(/\d+/g, "N");
+      found.push({ status: "warning", topic: "copies", subject, aspect, text, remedy: advice.join("; ") });
     }
     const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
       backupTimes(volume, new Set([holder])).length > 0;
@@ -511,6 +529,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       found.push({
         status: "warning",
         topic: "volume",
+        isForecast: true,
         subject,
         text: `no workload uses it, and it is lost if ${nodeName(snapshot, holder)} dies`,
         remedy: `run "hypercore volume backup ${subject}", or delete it with its data`,

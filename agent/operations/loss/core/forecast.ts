@@ -219,7 +219,7 @@ export class Forecast {
       id !== nodeId && probe?.imageDigests.includes(request.imageDigest) &&
       volumes.every(({ register }) => isInSyncOn(register, id))
     );
-    return isReady ? undefined : {
+    return isReady || this.#snapshot.unprobed ? undefined : {
       reason: `no node with a mirror has its image ${request.imageRef} yet`,
       remedy: "the nodes with copies of its volumes download its image; if they fail, their logs say why",
     };
@@ -235,9 +235,8 @@ export class Forecast {
   }
 
   #isImageElsewhere({ nodeId, request }: { nodeId?: string; request: ImageVersion }): boolean {
-    return this.#live.some(({ id, probe }) =>
-      id !== nodeId && probe?.imageDigests.includes(request.imageDigest)
-    );
+    return this.#snapshot.unprobed !== undefined ||
+      this.#live.some(({ id, probe }) => id !== nodeId && probe?.imageDigests.includes(request.imageDigest));
   }
 
   /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
@@ -287,7 +286,9 @@ export class Forecast {
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
     if (
       !isMajority({ alive: alive - 1, known }) &&
-      !this.#live.some((node) => isRescheduler(node) && node.probe?.needsNoMajority)
+      !this.#live.some((node) =>
+        isRescheduler(node) && (node.probe ?? this.#snapshot.unprobed)?.needsNoMajority
+      )
     ) {
       return {
         reason: `${alive - 1} of ${known} members are not a majority`,

@@ -21,6 +21,7 @@ export function formerHomeFinding({ application, node, folders }: CoveringNode):
     status: "warning",
     topic: "folder",
     subject: application,
+    aspect: node,
     text: `${node} is no longer its home, so every access to ${
       someOf(folders.map(({ path }) => path))
     } fails there`,

@@ -15,6 +15,6 @@ export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]
     const { subject, name, used, max, remedy } = reports.reduce((a, b) => b.used > a.used ? b : a);
     const share = max > 0 ? ` (${Math.floor(100 * used / max)} %)` : "";
     const text = `${used} of its ${max} ${name} are in use${share}`;
-    return { status: "warning", topic: "limit", subject, text, remedy };
+    return { status: "warning", topic: "limit", subject, aspect: name, text, remedy };
   });
 }

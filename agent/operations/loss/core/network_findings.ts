@@ -163,7 +163,7 @@ function isRefuted(
 
 /** Describes failures of one kind. */
 function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
-  const [{ need, from, to }] = group;
+  const [{ need, from, to, protocol }] = group;
   const { topic, text, remedy } = symptomOf(group);
   const named = `see the line "firewall" of ${someOf(causes.map(([{ name }]) => name))}`;
   const isSure = causes.some(([, { certainty }]) => certainty !== "possible");
@@ -171,6 +171,7 @@ function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Fi
     status: CRITICAL.includes(need) ? "critical" : "warning",
     topic,
     subject: (need === "tunnel" || need === "remote" ? from : to).name,
+    aspect: `${need} ${protocol}`,
     text,
     remedy: isSure ? named : causes.length > 0 ? `${named}; if that does not help, ${remedy}` : remedy,
   };

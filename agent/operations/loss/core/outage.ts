@@ -4,8 +4,6 @@
  *
  * @module
  */
-import { create } from "@bufbuild/protobuf";
-import { type Outage, OutageSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
@@ -20,34 +18,69 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 
-/** See `Outlook` in loss.proto. */
+/** Empty while all members are live. */
+export interface Outage {
+  nodes: DownNode[];
+  /** Whether this node reaches at most half of the members. It may then be the one that is cut off. */
+  lacksMajority: boolean;
+  workloads: Outlook[];
+  /** The copies of volumes on these nodes. `isHeld` marks the current one, and `owner` is absent if nothing uses the volume. */
+  volumes: { volume: string; owner?: Owner; nodeId: string; isHeld: boolean }[];
+}
+
+/** An unreachable member. If its agent was stopped on purpose, its containers may still run. */
+export interface DownNode {
+  id: string;
+  name: string;
+  isStopped: boolean;
+}
+
+/** An application, or a workload of `spawn`. */
+export type Owner = ReturnType<typeof ownerOf>;
+
+/** What happens next to a workload that the unreachable node `nodeId` affects. */
+export interface Outlook extends Next {
+  /** With an application, `name` is that of the service. */
+  application?: string;
+  name: string;
+  nodeId: string;
+}
+
 interface Next {
+  /** Other replicas answer in its place, another node starts it, or it waits for its node or an operator. */
   outcome: "serves" | "switches" | "waits";
+  /** A phrase that can follow "is", such as "switching to the copy on n2". */
   text: string;
+}
+
+export function downNodes({ nodes }: Snapshot): DownNode[] {
+  return [...nodes.values()].filter(isDown).map(({ id, name, life }) => ({
+    id,
+    name,
+    isStopped: life === "left",
+  }));
 }
 
 /** Returns the unreachable nodes, what happens next to the workloads that they affect, and the volumes that lack their copies. */
 export function outageOf(snapshot: Snapshot): Outage {
   const down = [...snapshot.nodes.values()].filter(isDown);
   const owners = new Map(
-    snapshot.workloads.flatMap((each) => each.volumes.map((volume) => [volume, ownerOf(each).subject])),
+    snapshot.workloads.flatMap((each) => each.volumes.map((volume) => [volume, ownerOf(each)])),
   );
   const outlooks = new Map(outlooksOf(snapshot, down).map((each) => [each.workload.state.id, each]));
-  return create(OutageSchema, {
-    nodes: down.map(({ id, name, life }) => ({ id, name, isStopped: life === "left" })),
+  return {
+    nodes: downNodes(snapshot),
     lacksMajority: !isMajority(snapshot.headcount),
-    workloads: Array.from(outlooks, ([id, { workload: { name, request: { replica } }, ...next }]) => (
-      { id, application: replica?.application, name: replica?.service ?? name, ...next }
+    workloads: Array.from(outlooks.values(), ({ workload: { name, request: { replica } }, ...next }) => (
+      { application: replica?.application, name: replica?.service ?? name, ...next }
     )),
-    volumes: snapshot.volumes.filter(({ register }) => isMirrored(register)).flatMap((volume) =>
-      copiesOf(volume.register).filter(({ nodeId }) => isDown(snapshot.nodes.get(nodeId))).map((copy) => ({
-        volume: volume.register.name,
-        owner: owners.get(volume),
-        nodeId: copy.nodeId,
-        copiesLeft: copiesLeft(snapshot, volume.register),
-      }))
-    ),
-  });
+    volumes: snapshot.volumes.flatMap((info) => {
+      const { name: volume, holder } = info.register;
+      const ids = new Set([holder, ...copiesOf(info.register).map(({ nodeId }) => nodeId)]);
+      return [...ids].filter((id) => isDown(snapshot.nodes.get(id)))
+        .map((nodeId) => ({ volume, owner: owners.get(info), nodeId, isHeld: nodeId === holder }));
+    }),
+  };
 }
 
 /** Returns the workloads that belong on an unreachable node, and that no other node has started. */
@@ -73,7 +106,7 @@ function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
   return [
     ...fates.map((fate) => ({ workload: fate.workload, nodeId: fate.nodeId, ...nextOf(fate, snapshot) })),
     ...workloads.filter(({ formerNodeId = "" }) => isDown(snapshot.nodes.get(formerNodeId))).map((each) => (
-      { workload: each, nodeId: each.formerNodeId, ...starting(snapshot, each.nodeId!) }
+      { workload: each, nodeId: each.formerNodeId!, ...starting(snapshot, each.nodeId!) }
     )),
   ];
 }

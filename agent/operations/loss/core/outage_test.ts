@@ -63,7 +63,7 @@ Deno.test("a workload without a mirror waits for an agent that was stopped", () 
   assert.deepEqual([node.name, node.isStopped, lacksMajority], ["n1", true, false]);
   assert.deepEqual([name, application, text], [
     "mail",
-    "",
+    undefined,
     "waiting for the agent of n1, and may still run there",
   ]);
 });
@@ -77,7 +77,7 @@ Deno.test("the death of a mirror affects a workload only if it needs that copy",
     scene.set(["n3"], { refusesCopies: true, probe: { refusesCopies: true } });
     return outageOf(scene);
   };
-  const { workloads, volumes: [{ volume, owner, nodeId, copiesLeft }] } = outage(1);
-  assert.deepEqual([workloads, volume, owner, nodeId, copiesLeft], [[], "pg", "shop", "n2", 1]);
+  const { workloads, volumes: [{ volume, owner, nodeId, isHeld }] } = outage(1);
+  assert.deepEqual([workloads, volume, owner?.subject, nodeId, isHeld], [[], "pg", "shop", "n2", false]);
   assert.match(outage(2).workloads[0].text, /too few nodes are left for the 2 copies/);
 });

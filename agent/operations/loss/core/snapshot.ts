@@ -33,6 +33,8 @@ export interface Snapshot {
   volumes: readonly VolumeInfo[];
   /** The backups outside the cluster; absent if no target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
+  /** Set if a forecast must do without probes. It then assumes that the nodes have the images, and this node's `--quorum`. */
+  unprobed?: { needsNoMajority: boolean };
   /** The nodes on which applications have covered folders; none if absent. */
   homes?: readonly { application: string; nodeId: string }[];
 }

@@ -27,7 +27,7 @@ interface Scene {
 }
 
 /** The text continues "at port 80, ". */
-type Loss = Pick<Finding, "status" | "text" | "remedy">;
+type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
 
 /**
  * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
@@ -61,6 +61,8 @@ export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "
     return Array.from(Map.groupBy(losses, ({ text }) => text), ([text, group]): Finding => ({
       status: group[0].status,
       topic: "visitors",
+      aspect: name,
+      isForecast: group[0].isForecast,
       subject: ownerOf(replicas[0]).subject,
       text: `at port ${group.map(({ port }) => port).join(", ")}, ${text}`,
       remedy: group[0].remedy,
@@ -108,6 +110,7 @@ function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene):
   if (node === undefined || ways.some(({ address }) => address === hostAddress)) return [];
   return [{
     status: "warning",
+    isForecast: true,
     text: `nobody reaches ${name} if ${node.name} dies, because only that machine has this address`,
     remedy: "publish the port on a --floating-address, or without an address if all networks may reach it",
   }];

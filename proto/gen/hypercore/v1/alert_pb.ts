@@ -10,31 +10,27 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/alert.proto.
  */
 export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvYWxlcnQucHJvdG8SDGh5cGVyY29yZS52MSJGCgdUcm91YmxlEgwKBGtpbmQYASABKAkSDwoHc3ViamVjdBgCIAEoCRIOCgZzdGF0dXMYAyABKAkSDAoEdGV4dBgEIAEoCSItCgdXZWJob29rEgsKA3VybBgBIAEoCRIVCg1hZnRlcl9zZWNvbmRzGAIgASgNIhMKEUdldFdlYmhvb2tSZXF1ZXN0InAKDVdlYmhvb2tTdGF0dXMSFQoNYWZ0ZXJfc2Vjb25kcxgBIAEoDRIOCgZzZW5kZXIYAiABKAkSDwoHcHJvYmxlbRgDIAEoCRInCghyZXBvcnRlZBgEIAMoCzIVLmh5cGVyY29yZS52MS5Ucm91YmxlIhYKFFJlbW92ZVdlYmhvb2tSZXF1ZXN0IhcKFVJlbW92ZVdlYmhvb2tSZXNwb25zZTL2AQoMQWxlcnRTZXJ2aWNlEkAKClNldFdlYmhvb2sSFS5oeXBlcmNvcmUudjEuV2ViaG9vaxobLmh5cGVyY29yZS52MS5XZWJob29rU3RhdHVzEkoKCkdldFdlYmhvb2sSHy5oeXBlcmNvcmUudjEuR2V0V2ViaG9va1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuV2ViaG9va1N0YXR1cxJYCg1SZW1vdmVXZWJob29rEiIuaHlwZXJjb3JlLnYxLlJlbW92ZVdlYmhvb2tSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZVdlYmhvb2tSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvYWxlcnQucHJvdG8SDGh5cGVyY29yZS52MSKXAQoHVHJvdWJsZRINCgV0b3BpYxgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg4KBnN0YXR1cxgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRINCgVjYXVzZRgGIAEoCRIOCgZhc3BlY3QYByABKAkSDAoEZ2lzdBgIIAEoCRIRCglpc19wcm9iZWQYCSABKAgiLQoHV2ViaG9vaxILCgN1cmwYASABKAkSFQoNYWZ0ZXJfc2Vjb25kcxgCIAEoDSITChFHZXRXZWJob29rUmVxdWVzdCJwCg1XZWJob29rU3RhdHVzEhUKDWFmdGVyX3NlY29uZHMYASABKA0SDgoGc2VuZGVyGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSJwoIcmVwb3J0ZWQYBCADKAsyFS5oeXBlcmNvcmUudjEuVHJvdWJsZSIWChRSZW1vdmVXZWJob29rUmVxdWVzdCIXChVSZW1vdmVXZWJob29rUmVzcG9uc2Uy9gEKDEFsZXJ0U2VydmljZRJACgpTZXRXZWJob29rEhUuaHlwZXJjb3JlLnYxLldlYmhvb2saGy5oeXBlcmNvcmUudjEuV2ViaG9va1N0YXR1cxJKCgpHZXRXZWJob29rEh8uaHlwZXJjb3JlLnYxLkdldFdlYmhvb2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldlYmhvb2tTdGF0dXMSWAoNUmVtb3ZlV2ViaG9vaxIiLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVzcG9uc2ViBnByb3RvMw");
 
 /**
- * Also the value of the record "alert/HASH", which says that the webhook has reported it.
+ * A finding as the webhook has reported it. Also the value of the record "alert/HASH".
  *
  * @generated from message hypercore.v1.Trouble
  */
 export type Trouble = Message<"hypercore.v1.Trouble"> & {
   /**
-   * "application", "rollout", "node", "volume", "backup" or "offsite".
+   * As in Finding.
    *
-   * @generated from field: string kind = 1;
+   * @generated from field: string topic = 1;
    */
-  kind: string;
+  topic: string;
 
   /**
-   * Name of the application, node, volume or workload; "cluster" for "offsite".
-   *
    * @generated from field: string subject = 2;
    */
   subject: string;
 
   /**
-   * Such as "down", "degraded", "failed", "unreachable" or "late".
-   *
    * @generated from field: string status = 3;
    */
   status: string;
@@ -43,6 +39,37 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
    * @generated from field: string text = 4;
    */
   text: string;
+
+  /**
+   * @generated from field: string remedy = 5;
+   */
+  remedy: string;
+
+  /**
+   * @generated from field: string cause = 6;
+   */
+  cause: string;
+
+  /**
+   * Tells it from others with its topic and subject.
+   *
+   * @generated from field: string aspect = 7;
+   */
+  aspect: string;
+
+  /**
+   * What it says apart from its subject. It is the same for the many troubles that one cause makes.
+   *
+   * @generated from field: string gist = 8;
+   */
+  gist: string;
+
+  /**
+   * Whether only probes show it.
+   *
+   * @generated from field: bool is_probed = 9;
+   */
+  isProbed: boolean;
 };
 
 /**
@@ -156,7 +183,7 @@ export const RemoveWebhookResponseSchema: GenMessage<RemoveWebhookResponse> = /*
   messageDesc(file_hypercore_v1_alert, 5);
 
 /**
- * The webhook that reports what is in trouble. Implemented in agent/operations/alerts/.
+ * The webhook that reports the findings of `hypercore check` that say what is wrong now. Implemented in agent/operations/alerts/.
  *
  * @generated from service hypercore.v1.AlertService
  */

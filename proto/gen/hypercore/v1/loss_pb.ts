@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIjgKDUNoZWNrUmVzcG9uc2USJwoIZmluZGluZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuRmluZGluZyLNAQoHRmluZGluZxIOCgZzdGF0dXMYASABKAkSDQoFdG9waWMYAiABKAkSDwoHc3ViamVjdBgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRIPCgdvdXRjb21lGAYgASgJEhMKC21heF9sb3NzX21zGAcgASgEEhAKCGNvbW1hbmRzGAggAygJEg0KBWNhdXNlGAkgASgJEi0KB3N1bW1hcnkYCiABKAsyHC5oeXBlcmNvcmUudjEuRmluZGluZ1N1bW1hcnkiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCKdAQoGT3V0YWdlEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkRvd25Ob2RlEhYKDmxhY2tzX21ham9yaXR5GAIgASgIEigKCXdvcmtsb2FkcxgDIAMoCzIVLmh5cGVyY29yZS52MS5PdXRsb29rEioKB3ZvbHVtZXMYBCADKAsyGS5oeXBlcmNvcmUudjEuTWlzc2luZ0NvcHkiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIImgKB091dGxvb2sSCgoCaWQYASABKAkSEwoLYXBwbGljYXRpb24YAiABKAkSDAoEbmFtZRgDIAEoCRIPCgdub2RlX2lkGAQgASgJEg8KB291dGNvbWUYBSABKAkSDAoEdGV4dBgGIAEoCSJSCgtNaXNzaW5nQ29weRIOCgZ2b2x1bWUYASABKAkSDQoFb3duZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCRITCgtjb3BpZXNfbGVmdBgEIAEoDSIgCg9QbGFuTG9zc1JlcXVlc3QSDQoFbm9kZXMYASADKAkizwEKCExvc3NQbGFuEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkxvc3ROb2RlEhoKEm92ZXJyaWRlc19tYWpvcml0eRgCIAEoCBIpCgd2b2x1bWVzGAMgAygLMhguaHlwZXJjb3JlLnYxLkxvc3RWb2x1bWUSLQoJd29ya2xvYWRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkxvc3RXb3JrbG9hZBIUCgxsb3N0X2JhY2t1cHMYBSADKAkSEAoId2FybmluZ3MYBiADKAkiJAoITG9zdE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJzCgpMb3N0Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFQoNcmVzdG9yZV9hdF9tcxgDIAEoAxIQCghtb3ZlZF90bxgEIAEoCRISCgppc19vZmZzaXRlGAUgASgIEg4KBm1pcnJvchgGIAEoCSJFCgxMb3N0V29ya2xvYWQSDAoEbmFtZRgBIAEoCRIQCghvYnN0YWNsZRgCIAEoCRIVCg1lbXB0eV92b2x1bWVzGAMgAygJIjwKEkRlY2xhcmVMb3N0UmVxdWVzdBINCgVub2RlcxgBIAMoCRIXCg9nb25lX3ZvbHVtZV9pZHMYAiADKAkiKAoITG9zc1N0ZXASDAoEdGV4dBgBIAEoCRIOCgZmYWlsZWQYAiABKAgiXwoMUHJvYmVSZXF1ZXN0EhUKDWltYWdlX2RpZ2VzdHMYASADKAkSEAoIcGVlcl9pZHMYAiADKAkSDQoFcGF0aHMYCiADKAkSFwoPdHJpZXNfY29udGFpbmVyGBQgASgIIqEGCglOb2RlUHJvYmUSDgoGbm93X21zGAEgASgDEhcKD2Rpc2tfZnJlZV9ieXRlcxgCIAEoBBIYChBkaXNrX3RvdGFsX2J5dGVzGAMgASgEEhQKDGRpc2tfcmVzZXJ2ZRgEIAEoARIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIuCgx0dW5uZWxfcGF0aHMYCiADKAsyGC5oeXBlcmNvcmUudjEuVHVubmVsUGF0aBIWCg50dW5uZWxfZmFpbHVyZRgLIAEoCRIVCg1wb3J0X2ZhaWx1cmVzGAwgAygJEhcKD2lwdjRfb25seV9wb3J0cxgOIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlEhUKDXRyaWFsX2ZhaWx1cmUYPCABKAkSEgoKb2xkX3Jlc3RpYxg9IAEoCRIcCg9mcmVlX21lbW9yeV9taWIYRiABKA1IAIgBARJDCg91c2VkX21lbW9yeV9taWIYRyADKAsyKi5oeXBlcmNvcmUudjEuTm9kZVByb2JlLlVzZWRNZW1vcnlNaWJFbnRyeRo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMqACCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCglHZXRPdXRhZ2USHi5oeXBlcmNvcmUudjEuR2V0T3V0YWdlUmVxdWVzdBoULmh5cGVyY29yZS52MS5PdXRhZ2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3QiOAoNQ2hlY2tSZXNwb25zZRInCghmaW5kaW5ncxgBIAMoCzIVLmh5cGVyY29yZS52MS5GaW5kaW5nIvgBCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAEiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCIvCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJfCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCRIXCg90cmllc19jb250YWluZXIYFCABKAgioQYKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhkKEW5lZWRzX25vX21ham9yaXR5GAUgASgIEhIKCmhhc19yZXN0aWMYBiABKAgSDwoHcmVmdXNhbBgHIAEoCRIVCg1pbWFnZV9kaWdlc3RzGAggAygJEi4KDGNsb3NlZF9wb3J0cxgJIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0Ei4KDHR1bm5lbF9wYXRocxgKIAMoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEhYKDnR1bm5lbF9mYWlsdXJlGAsgASgJEhUKDXBvcnRfZmFpbHVyZXMYDCADKAkSFwoPaXB2NF9vbmx5X3BvcnRzGA4gAygJEjIKEGNsb3NlZF91ZHBfcG9ydHMYDSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIzCg9hZGRyZXNzX2NsYXNoZXMYFCADKAsyGi5oeXBlcmNvcmUudjEuQWRkcmVzc0NsYXNoEhYKDnJlZnVzZXNfY29waWVzGB4gASgIEhMKC2VtcHR5X3BhdGhzGDMgAygJEhEKCWFkZHJlc3NlcxgVIAMoCRImCgZsaW1pdHMYFiADKAsyFi5oeXBlcmNvcmUudjEuTGltaXRVc2USFQoNdHJpYWxfZmFpbHVyZRg8IAEoCRISCgpvbGRfcmVzdGljGD0gASgJEhwKD2ZyZWVfbWVtb3J5X21pYhhGIAEoDUgAiAEBEkMKD3VzZWRfbWVtb3J5X21pYhhHIAMoCzIqLmh5cGVyY29yZS52MS5Ob2RlUHJvYmUuVXNlZE1lbW9yeU1pYkVudHJ5GjQKElVzZWRNZW1vcnlNaWJFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBQhIKEF9mcmVlX21lbW9yeV9taWJKBAgyEDNSDXJlZnVzZWRfcGF0aHMiWgoITGltaXRVc2USDAoEbmFtZRgBIAEoCRIMCgR1c2VkGAIgASgBEgsKA21heBgDIAEoARIOCgZyZW1lZHkYBCABKAkSFQoNaXNfb2ZfY2x1c3RlchgFIAEoCCIsCgxBZGRyZXNzQ2xhc2gSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiKwoKQ2xvc2VkUG9ydBIPCgdub2RlX2lkGAEgASgJEgwKBHBvcnQYAiABKA0imwEKF1Jlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0Ej4KBWF0X21zGAEgAygLMi8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0LkF0TXNFbnRyeRITCgtvZmZzaXRlX2lkcxgCIAMoCRorCglBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIaChhSZXN0b3JlQWJhbmRvbmVkUmVzcG9uc2UiJAoQTGlzdE1vdmVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSI+ChFMaXN0TW92ZXNSZXNwb25zZRIpCgVtb3ZlcxgBIAMoCzIaLmh5cGVyY29yZS52MS5SZWNlaXZlZE1vdmUiSwoMUmVjZWl2ZWRNb3ZlEgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRINCgVhdF9tcxgEIAEoASJPCg5FbmRNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDwoHaXNfa2VwdBgEIAEoCCIRCg9FbmRNb3ZlUmVzcG9uc2UiEwoRTGlzdENvcGllc1JlcXVlc3QimQEKEkxpc3RDb3BpZXNSZXNwb25zZRI8CgZzdGFtcHMYASADKAsyLC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlLlN0YW1wc0VudHJ5EhYKDnJlZnVzZXNfY29waWVzGAIgASgIGi0KC1N0YW1wc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEywgMKC0xvc3NTZXJ2aWNlEkAKBUNoZWNrEhouaHlwZXJjb3JlLnYxLkNoZWNrUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEk4KDExpc3RGaW5kaW5ncxIhLmh5cGVyY29yZS52MS5MaXN0RmluZGluZ3NSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USUAoNTGlzdEZvcmVjYXN0cxIiLmh5cGVyY29yZS52MS5MaXN0Rm9yZWNhc3RzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEkEKCUdldE91dGFnZRIeLmh5cGVyY29yZS52MS5HZXRPdXRhZ2VSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLk91dGFnZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -41,6 +41,38 @@ export const CheckRequestSchema: GenMessage<CheckRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 0);
 
 /**
+ * @generated from message hypercore.v1.ListFindingsRequest
+ */
+export type ListFindingsRequest = Message<"hypercore.v1.ListFindingsRequest"> & {
+  /**
+   * Only the findings about this application, and about the unreachable nodes that affect it; all by default.
+   *
+   * @generated from field: string application = 1;
+   */
+  application: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ListFindingsRequest.
+ * Use `create(ListFindingsRequestSchema)` to create a new message.
+ */
+export const ListFindingsRequestSchema: GenMessage<ListFindingsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 1);
+
+/**
+ * @generated from message hypercore.v1.ListForecastsRequest
+ */
+export type ListForecastsRequest = Message<"hypercore.v1.ListForecastsRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ListForecastsRequest.
+ * Use `create(ListForecastsRequestSchema)` to create a new message.
+ */
+export const ListForecastsRequestSchema: GenMessage<ListForecastsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 2);
+
+/**
  * @generated from message hypercore.v1.CheckResponse
  */
 export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
@@ -57,7 +89,7 @@ export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
  * Use `create(CheckResponseSchema)` to create a new message.
  */
 export const CheckResponseSchema: GenMessage<CheckResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 1);
+  messageDesc(file_hypercore_v1_loss, 3);
 
 /**
  * @generated from message hypercore.v1.Finding
@@ -72,7 +104,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
 
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
-   * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite",
+   * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
    * "restore", "volume", "folder", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
    * "settings", "suspended", "limit" or "policy".
    *
@@ -134,6 +166,20 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
    * @generated from field: hypercore.v1.FindingSummary summary = 10;
    */
   summary?: FindingSummary | undefined;
+
+  /**
+   * Whether it says what a failure would cost, and not what is wrong now.
+   *
+   * @generated from field: bool is_forecast = 11;
+   */
+  isForecast: boolean;
+
+  /**
+   * Time of the earlier probes that have revealed it, milliseconds since the epoch; zero if it is of this moment.
+   *
+   * @generated from field: double probed_at_ms = 12;
+   */
+  probedAtMs: number;
 };
 
 /**
@@ -141,7 +187,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
  * Use `create(FindingSchema)` to create a new message.
  */
 export const FindingSchema: GenMessage<Finding> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 2);
+  messageDesc(file_hypercore_v1_loss, 4);
 
 /**
  * A text and remedy without the details of one subject. The text begins with "it" or "if".
@@ -165,7 +211,7 @@ export type FindingSummary = Message<"hypercore.v1.FindingSummary"> & {
  * Use `create(FindingSummarySchema)` to create a new message.
  */
 export const FindingSummarySchema: GenMessage<FindingSummary> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 3);
+  messageDesc(file_hypercore_v1_loss, 5);
 
 /**
  * @generated from message hypercore.v1.GetOutageRequest
@@ -178,7 +224,7 @@ export type GetOutageRequest = Message<"hypercore.v1.GetOutageRequest"> & {
  * Use `create(GetOutageRequestSchema)` to create a new message.
  */
 export const GetOutageRequestSchema: GenMessage<GetOutageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 4);
+  messageDesc(file_hypercore_v1_loss, 6);
 
 /**
  * Empty while all members are live.
@@ -190,25 +236,6 @@ export type Outage = Message<"hypercore.v1.Outage"> & {
    * @generated from field: repeated hypercore.v1.DownNode nodes = 1;
    */
   nodes: DownNode[];
-
-  /**
-   * Whether the answering node reaches at most half of the members. It may then be the one that is cut off.
-   *
-   * @generated from field: bool lacks_majority = 2;
-   */
-  lacksMajority: boolean;
-
-  /**
-   * @generated from field: repeated hypercore.v1.Outlook workloads = 3;
-   */
-  workloads: Outlook[];
-
-  /**
-   * Mirrored volumes that have a copy on one of the nodes.
-   *
-   * @generated from field: repeated hypercore.v1.MissingCopy volumes = 4;
-   */
-  volumes: MissingCopy[];
 };
 
 /**
@@ -216,7 +243,7 @@ export type Outage = Message<"hypercore.v1.Outage"> & {
  * Use `create(OutageSchema)` to create a new message.
  */
 export const OutageSchema: GenMessage<Outage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 5);
+  messageDesc(file_hypercore_v1_loss, 7);
 
 /**
  * @generated from message hypercore.v1.DownNode
@@ -245,96 +272,6 @@ export type DownNode = Message<"hypercore.v1.DownNode"> & {
  * Use `create(DownNodeSchema)` to create a new message.
  */
 export const DownNodeSchema: GenMessage<DownNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 6);
-
-/**
- * What happens next to a workload that an unreachable node affects.
- *
- * @generated from message hypercore.v1.Outlook
- */
-export type Outlook = Message<"hypercore.v1.Outlook"> & {
-  /**
-   * @generated from field: string id = 1;
-   */
-  id: string;
-
-  /**
-   * Its application and service; for a workload of `spawn`, only `name` is set.
-   *
-   * @generated from field: string application = 2;
-   */
-  application: string;
-
-  /**
-   * @generated from field: string name = 3;
-   */
-  name: string;
-
-  /**
-   * Id of the unreachable node.
-   *
-   * @generated from field: string node_id = 4;
-   */
-  nodeId: string;
-
-  /**
-   * "serves" (other replicas answer in its place), "switches" (another node starts it) or "waits" (for its node or an operator).
-   *
-   * @generated from field: string outcome = 5;
-   */
-  outcome: string;
-
-  /**
-   * The details, as a phrase that can follow its name, such as "switching to the copy on n2".
-   *
-   * @generated from field: string text = 6;
-   */
-  text: string;
-};
-
-/**
- * Describes the message hypercore.v1.Outlook.
- * Use `create(OutlookSchema)` to create a new message.
- */
-export const OutlookSchema: GenMessage<Outlook> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 7);
-
-/**
- * @generated from message hypercore.v1.MissingCopy
- */
-export type MissingCopy = Message<"hypercore.v1.MissingCopy"> & {
-  /**
-   * Name of the volume, and the application or workload that uses it; empty if none does.
-   *
-   * @generated from field: string volume = 1;
-   */
-  volume: string;
-
-  /**
-   * @generated from field: string owner = 2;
-   */
-  owner: string;
-
-  /**
-   * Id of the unreachable node.
-   *
-   * @generated from field: string node_id = 3;
-   */
-  nodeId: string;
-
-  /**
-   * Number of its copies that are reachable and in sync.
-   *
-   * @generated from field: uint32 copies_left = 4;
-   */
-  copiesLeft: number;
-};
-
-/**
- * Describes the message hypercore.v1.MissingCopy.
- * Use `create(MissingCopySchema)` to create a new message.
- */
-export const MissingCopySchema: GenMessage<MissingCopy> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 8);
 
 /**
@@ -1067,7 +1004,28 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Reports which nodes are unreachable now, and what happens next to their workloads. Changes nothing.
+   * Returns the findings of Check that say what is wrong now, with probes that are up to an hour old. A token with a scope gets those
+   * about its own workloads, and about unreachable nodes.
+   *
+   * @generated from rpc hypercore.v1.LossService.ListFindings
+   */
+  listFindings: {
+    methodKind: "unary";
+    input: typeof ListFindingsRequestSchema;
+    output: typeof CheckResponseSchema;
+  },
+  /**
+   * Returns the forecasts of Check that are not "ok", except those of the topic "node", as far as they need no new probes.
+   *
+   * @generated from rpc hypercore.v1.LossService.ListForecasts
+   */
+  listForecasts: {
+    methodKind: "unary";
+    input: typeof ListForecastsRequestSchema;
+    output: typeof CheckResponseSchema;
+  },
+  /**
+   * Reports which nodes are unreachable now.
    *
    * @generated from rpc hypercore.v1.LossService.GetOutage
    */

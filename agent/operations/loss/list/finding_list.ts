@@ -1,0 +1,113 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import type { Log } from "../../../../runtime/lib/log.ts";
+import type { ClusterCheck, Look } from "../cluster_check.ts";
+import { withCauses } from "../core/causes.ts";
+import { type Finding, type Identity, identityOf, isWrongNow } from "../core/finding.ts";
+import { compareFindings } from "../core/findings.ts";
+import type { Snapshot } from "../core/snapshot.ts";
+import { withOutage } from "./outage_findings.ts";
+import { type Interest, ownFindings } from "./own_findings.ts";
+import type { ProbedFindings } from "./probed_findings.ts";
+
+export interface FindingListOptions {
+  check: Pick<ClusterCheck, "look" | "probe" | "outage" | "risks">;
+  probed: ProbedFindings;
+  log: Log;
+}
+
+/** What is wrong now, as one node sees it. */
+export interface Assessment {
+  /** The most severe first. */
+  findings: readonly Finding[];
+  /** Reports whether the absence of an earlier finding means that it is over, and not only that nobody can tell. */
+  isOver(earlier: Identity & { isProbed: boolean }): boolean;
+}
+
+/** The findings of `hypercore check` for those who keep asking: the webhook and the dashboard. They cause probes at most hourly. */
+export class FindingList implements AsyncDisposable {
+  readonly #options: FindingListOptions;
+  readonly #closing = new AbortController();
+  #probing?: Promise<void>;
+
+  constructor(options: FindingListOptions) {
+    this.#options = options;
+  }
+
+  /** Returns what is surely wrong now. Waits for no other node. */
+  assess(): Assessment {
+    const { probed } = this.#options;
+    this.#probeIfDue();
+    const look = this.#look();
+    const listed = new Set(look.findings.map(identityOf));
+    return {
+      findings: look.findings.filter((each) => !probed.isUnconfirmed(each)),
+      isOver: (earlier) =>
+        !listed.has(identityOf(earlier)) && !isHidden(earlier, look) &&
+        (!earlier.isProbed || probed.hasSeen(earlier.subject, look.snapshot)),
+    };
+  }
+
+  /** Returns what is wrong now, and what happens next in an outage: in the whole cluster, or as far as it is of `interest`. */
+  async present(interest: Interest | undefined, signal: AbortSignal): Promise<Finding[]> {
+    if (interest === undefined) this.#probeIfDue();
+    const { findings, snapshot } = this.#look();
+    const outage = await this.#options.check.outage(snapshot, signal);
+    return interest === undefined
+      ? withOutage(findings, outage)
+      : ownFindings(findings, { outage, interest });
+  }
+
+  /** Returns the forecasts that are not `ok`. */
+  async forecasts(signal: AbortSignal): Promise<Finding[]> {
+    const { check, probed } = this.#options;
+    const { findings, snapshot } = await check.risks(signal);
+    return [...findings, ...probed.current(snapshot)]
+      .filter(({ isForecast, status }) => isForecast && status !== "ok").sort(compareFindings);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#probing;
+  }
+
+  #look(): Look {
+    const { check, probed } = this.#options;
+    const look = check.look();
+    // An update may interrupt a service for a moment.
+    const updating = new Set(
+      look.applications.filter((each) => isUpdating(each) && each.troubles.length === 0).map(({ name }) =>
+        name
+      ),
+    );
+    const findings = [...look.findings, ...probed.current(look.snapshot)].filter(isWrongNow)
+      .filter(({ topic, subject }) => topic !== "application" || !updating.has(subject));
+    return { ...look, findings: withCauses(findings.sort(compareFindings), look) };
+  }
+
+  #probeIfDue(): void {
+    const { check, probed, log } = this.#options;
+    const { signal } = this.#closing;
+    if (this.#probing !== undefined || signal.aborted || !probed.claim(Date.now())) return;
+    this.#probing = check.probe(signal).catch((error) => {
+      if (!signal.aborted) log.warn("cannot probe the nodes", { reason: reasonOf(error) });
+    }).finally(() => this.#probing = undefined);
+  }
+}
+
+/** Reports whether an update, a worse finding or a node's absence keeps a finding from being made. */
+function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: Look): boolean {
+  if (!["application", "replicas", "rollout"].includes(topic)) return isAway(subject, snapshot);
+  return applications.some((each) => each.name === subject && isUpdating(each)) ||
+    topic === "replicas" && findings.some((each) => each.topic === "application" && each.subject === subject);
+}
+
+function isUpdating({ status }: AppState): boolean {
+  return status === "rolling out";
+}
+
+/** Reports whether a subject is an absent member, or a workload that no live node reports. */
+function isAway(subject: string, { nodes, workloads }: Snapshot): boolean {
+  return nodes.values().some(({ name, life }) => name === subject && life !== "live" && life !== "revoked") ||
+    workloads.some(({ name, nodeId = "" }) => name === subject && nodes.get(nodeId)?.life !== "live");
+}

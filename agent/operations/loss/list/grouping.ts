@@ -1,0 +1,47 @@
+/**
+ * How `hypercore check` and the dashboard group findings: each cause once, with its effects. Also runs in browsers.
+ *
+ * @module
+ */
+import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { likeGroups, withoutSubject } from "../../../../runtime/lib/wording/repeats.ts";
+
+/** The most severe first. */
+export const STATUSES = ["critical", "warning", "ok"] as const;
+
+type Status = typeof STATUSES[number];
+
+/** One or more like findings, and those that they cause. `status` is the worst of them all. */
+export interface Cause {
+  status: Status;
+  findings: Finding[];
+  effects: Finding[];
+}
+
+/** Groups findings by their cause, the most severe first. */
+export function causesOf(findings: readonly Finding[]): Cause[] {
+  const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
+  const roots = new Set(findings.filter(({ cause }) => cause === "").map(keyOf));
+  const byCause = Map.groupBy(findings, ({ cause }) => roots.has(cause) ? cause : "");
+  // A node that holds volumes fails with a worse status than another, but for the same reason.
+  const kindOf = (each: Finding) => `${each.topic === "unreachable" ? "" : each.status} ${likenessOf(each)}`;
+  return likeGroups(byCause.get("") ?? [], kindOf).map((like) => {
+    const effects = like.flatMap((each) => byCause.get(keyOf(each)) ?? []);
+    return { status: worstStatus([...like, ...effects]), findings: like, effects };
+  }).sort((a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status));
+}
+
+/** Returns the worst status of some findings. */
+export function worstStatus(findings: readonly Finding[]): Status {
+  return STATUSES.find((each) => findings.some(({ status }) => status === each)) ?? "ok";
+}
+
+/** Returns the words that a finding shares with like ones about other subjects. */
+export function sharedOf(finding: Finding): { text: string; remedy: string } {
+  const { text, remedy } = finding.summary ?? finding;
+  return { text: withoutSubject(text, finding.subject), remedy: withoutSubject(remedy, finding.subject) };
+}
+
+function likenessOf(finding: Finding): string {
+  return JSON.stringify([finding.topic, sharedOf(finding), finding.commands]);
+}

@@ -1,0 +1,89 @@
+/**
+ * Words an {@linkcode Outage} in the findings that it causes: how many services a node's death affects, and where each continues.
+ *
+ * @module
+ */
+import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
+import type { Finding } from "../core/finding.ts";
+import type { DownNode, Outage, Outlook } from "../core/outage.ts";
+import { someOf } from "../core/snapshot.ts";
+
+/** What services do, the worst first: the outcome, and the words for one and for several. */
+const OUTCOMES = [
+  ["waits", "service is waiting", "services are waiting"],
+  ["switches", "service is switching", "services are switching"],
+  ["serves", "service keeps serving", "services keep serving"],
+] as const;
+
+/** Returns the findings with what happens next. That of a node then tells nothing but what `outage` has. */
+export function withOutage(findings: readonly Finding[], outage: Outage): Finding[] {
+  const byOwner = Map.groupBy(outage.workloads, ({ application, name, outcome }) => {
+    if (application === undefined) return `workload ${name}`;
+    return `${outcome === "serves" ? "replicas" : "application"} ${application}`;
+  });
+  return findings.map((finding) => {
+    const { topic, subject, isForecast } = finding;
+    const node = topic === "unreachable" && outage.nodes.find(({ name }) => name === subject);
+    if (node) return ofNode(finding, { node, outage });
+    const outlooks = byOwner.get(`${topic} ${subject}`);
+    return outlooks === undefined || isForecast ? finding : ofOwner(finding, outlooks);
+  });
+}
+
+function ofNode(finding: Finding, { node, outage }: { node: DownNode; outage: Outage }): Finding {
+  const services = servicesOf(outage.workloads.filter(({ nodeId }) => nodeId === node.id));
+  const counts = OUTCOMES.flatMap(([outcome, one, several]) => {
+    const { length } = services.filter((each) => each.outcome === outcome);
+    return length === 0 ? [] : `${length} ${length === 1 ? one : several}`;
+  });
+  const failure = outage.lacksMajority ? "it cannot be reached from this node" : "it is down";
+  const state = node.isStopped ? "its agent is stopped" : failure;
+  const held = outage.volumes.filter(({ nodeId, isHeld }) => nodeId === node.id && isHeld);
+  const data = held.length === 0 ? "" : `; it has the volumes ${someOf(held.map(({ volume }) => volume))}`;
+  const remedyOf = (worst?: Outlook) =>
+    `${adviceOf(node, { ...outage, worst })}; if it does not return, ${adviseNodeLost(node.name)}`;
+  return {
+    ...finding,
+    status: held.length > 0 ? "critical" : "warning",
+    text: `${state}: ${counts.join(", ") || "no service waits for it"}${data}`,
+    remedy: remedyOf(services.at(0)),
+    summary: { text: state, remedy: remedyOf() },
+  };
+}
+
+function adviceOf(
+  { isStopped }: DownNode,
+  { lacksMajority, worst }: { lacksMajority: boolean; worst?: Outlook },
+): string {
+  if (isStopped) return "start its agent, because containers may still run there, but nothing restarts them";
+  if (lacksMajority) {
+    return "this node has no majority and may be the one that is cut off, so look at another node, or bring that one back";
+  }
+  if (worst?.outcome === "waits") return "the waiting services need you to bring it back";
+  return worst?.outcome === "switches" ? "the switch needs no help; then bring it back" : "bring it back";
+}
+
+/** Keeps the finding's own words unless the outage explains all of it. */
+function ofOwner(finding: Finding, outlooks: readonly Outlook[]): Finding {
+  const alike = Map.groupBy(servicesOf(outlooks), ({ text }) => withoutVolumes(text));
+  const next = Array.from(
+    alike,
+    ([shared, like]) =>
+      like.length === 1
+        ? `${like[0].application === undefined ? "it" : like[0].name} is ${like[0].text}`
+        : `each of ${someOf(like.map(({ name }) => name))} is ${shared}`,
+  ).join("; ");
+  if (!finding.cause?.startsWith("unreachable ")) return { ...finding, text: `${finding.text}; ${next}` };
+  const doubt = finding.text.includes("may be down") ? "it may be down; " : "";
+  const who = finding.topic === "workload" ? "it" : "it has a service that";
+  const text = `${who} is ${[...alike.keys()].join("; or ")}`;
+  return { ...finding, text: doubt + next, summary: { text, remedy: (finding.summary ?? finding).remedy } };
+}
+
+/** Returns one outlook for each service, the worst of its replicas, with the worst services first. */
+function servicesOf(outlooks: readonly Outlook[]): Outlook[] {
+  const ordered = OUTCOMES.flatMap(([outcome]) => outlooks.filter((each) => each.outcome === outcome));
+  const byService = Map.groupBy(ordered, ({ application, name }) => `${application}/${name}`);
+  return Array.from(byService.values(), ([worst]) => worst);
+}

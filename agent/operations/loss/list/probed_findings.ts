@@ -1,0 +1,72 @@
+import { type Finding, type Identity, identityOf } from "../core/finding.ts";
+import type { Snapshot } from "../core/snapshot.ts";
+
+/** Minimum time between the probes that no operator has asked for, milliseconds. */
+export const PROBE_EVERY_MS = 3_600_000;
+/** Time after an agent's start before which it does not probe by itself, because the other nodes may be starting too; milliseconds. */
+export const FIRST_PROBE_MS = 60_000;
+/** Topics that lost packets or a busy node can cause for a moment. */
+const FLEETING = ["port", "tunnel", "network", "firewall", "clock"];
+
+/** Keeps the findings that only probes reveal until the next probes. Times are milliseconds since the epoch. */
+export class ProbedFindings {
+  #findings: readonly Finding[] = [];
+  /** Identities of the findings of the probes before the latest ones. */
+  #earlier = new Set<string>();
+  /** Names of the nodes that have been live since the latest probes, and of those among them that have answered. */
+  #probed = new Set<string>();
+  #answered = new Set<string>();
+  #probedAtMs: number;
+
+  constructor(nowMs: number) {
+    this.#probedAtMs = nowMs - PROBE_EVERY_MS + FIRST_PROBE_MS;
+  }
+
+  /** Reports whether it is time to probe, and if so, counts the probes as begun. A clock that is set back does not end the probes. */
+  claim(nowMs: number): boolean {
+    if (Math.abs(nowMs - this.#probedAtMs) < PROBE_EVERY_MS) return false;
+    this.#probedAtMs = nowMs;
+    return true;
+  }
+
+  /** Whether it takes trial containers and packets of workloads to confirm or refute a finding. */
+  get needsTrials(): boolean {
+    return this.#findings.some(({ topic }) => ["runtime", "network", "firewall"].includes(topic)) ||
+      this.#findings.some(({ aspect }) => /^(published|mirrors) /.test(aspect ?? ""));
+  }
+
+  /** Replaces the findings by those that the probes in `snapshot` have revealed. */
+  set(findings: readonly Finding[], { nodes, nowMs }: Snapshot): void {
+    this.#earlier = new Set(this.#findings.map(identityOf));
+    this.#findings = findings.map((each) => ({ ...each, probedAtMs: nowMs }));
+    this.#answered = new Set(nodes.values().filter(({ probe }) => probe).map(({ name }) => name));
+    this.#probed = new Set(nodes.values().filter(({ life }) => life === "live").map(({ name }) => name));
+    this.#probedAtMs = nowMs;
+  }
+
+  /** Returns the findings. Forgets those about an absent node, which may return repaired. */
+  current({ nodes }: Snapshot): readonly Finding[] {
+    const live = new Set(nodes.values().filter(({ life }) => life === "live").map(({ name }) => name));
+    const gone = this.#probed.difference(live);
+    if (gone.size === 0) return this.#findings;
+    this.#probed = this.#probed.difference(gone);
+    this.#answered = this.#answered.difference(gone);
+    return this.#findings = this.#findings.filter(({ subject }) => !gone.has(subject));
+  }
+
+  /** Reports whether a finding may be an accident of one moment, because the probes before did not show it. */
+  isUnconfirmed(finding: Identity): boolean {
+    const key = identityOf(finding);
+    return FLEETING.includes(finding.topic) && !this.#earlier.has(key) &&
+      this.#findings.some((each) => identityOf(each) === key);
+  }
+
+  /** Reports whether the latest probes would have shown a finding about this subject. */
+  hasSeen(subject: string, { nodes, volumes }: Snapshot): boolean {
+    const holder = volumes.find(({ register }) => register.name === subject)?.register.holder;
+    const node = nodes.values().find(({ id, name, life }) =>
+      life !== "revoked" && (name === subject || id === holder)
+    );
+    return node === undefined ? this.#answered.size > 0 : this.#answered.has(node.name);
+  }
+}
