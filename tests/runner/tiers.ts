@@ -14,7 +14,7 @@ export const STORY = "tests/e2e/storage/failover_e2e_test.ts";
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
   "agent/api/(http/(mod|server|streaming)|open_calls)",
-  "agent/storage/backups/(folder_backup|volume_repositories)",
+  "agent/storage/backups/(folder_backup|integrity/scrubber)",
   "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",

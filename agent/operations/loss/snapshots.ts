@@ -74,7 +74,7 @@ export class Snapshots {
     const volumes = registers.filter(({ holder }) => holder !== "").map((register) => ({
       register,
       offsiteAtMs: offsite?.volumes.get(register.id),
-      places: (places.get(register.id) ?? []).map(({ nodeId }) => ({ nodeId })),
+      places: (places.get(register.id) ?? []).map(({ nodeId, damage }) => ({ nodeId, damage })),
     }));
     const listed = core.list().map((instance) => {
       // The instance that a move leaves behind must not hide the one on an unreachable node.

@@ -7,7 +7,7 @@
  * @module
  */
 import type { OffsiteProgress } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { READ_EVERY_MS, READ_PARTS } from "./limits.ts";
+import { dueParts } from "../../storage/backups/integrity/schedule.ts";
 
 /** Matches the report of `restic check` about a file that is missing or has the wrong size. */
 export const LOST_FILE = /^pack [0-9a-f]+: (does not exist|unexpected file size)/m;
@@ -47,11 +47,9 @@ export function damageText(damage: Damage): string {
       "put the lost files back, let those backups expire, or set another target";
 }
 
-/** Returns the part of the data that is due to be read, from 1 to {@linkcode READ_PARTS}; undefined if none is. */
-export function duePart({ readAtMs, readPart }: OffsiteProgress, nowMs: number): number | undefined {
-  // A time in the future comes from a clock that was ahead.
-  const isDue = readPart === 0 || Math.abs(nowMs - Number(readAtMs)) >= READ_EVERY_MS;
-  return isDue ? readPart % READ_PARTS + 1 : undefined;
+/** Returns the part of the data that is due to be read; undefined if none is. */
+export function duePart(progress: OffsiteProgress, nowMs: number): number | undefined {
+  return progress.readPart === 0 ? 1 : dueParts(progress, nowMs).at(0);
 }
 
 /** Returns the progress after a check that has read `part`, if any. A part with a damaged file stays due, so that no later check hides it. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { OffsiteProgressSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { duePart, parseDamage, withCheck } from "./integrity.ts";
-import { READ_EVERY_MS, READ_PARTS } from "./limits.ts";
+import { READ_EVERY_MS, READ_PARTS } from "../../storage/backups/integrity/schedule.ts";
 import { imageSnapshot } from "./saved_images.ts";
 
 Deno.test("a failed check spares new backups only if all missing data is out of the index", () => {

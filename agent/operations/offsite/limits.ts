@@ -19,7 +19,3 @@ export const MAX_QUERY_BYTES = 268_435_456;
 export const MAX_PROBLEM_LENGTH = 1_000;
 /** Maximum number of its earlier ids whose marks a cluster may replace. Beyond it, the oldest is forgotten. */
 export const MAX_FORMER_OWNERS = 16;
-/** Number of parts in which the data of a target is read back, one after the other. */
-export const READ_PARTS = 30;
-/** Minimum interval between the readings of two parts, milliseconds. */
-export const READ_EVERY_MS = 86_400_000;

@@ -12,7 +12,7 @@
  *
  * @module
  */
-import { isSnapshot } from "../../storage/backups/repository.ts";
+import { isHash } from "../../storage/backups/repository.ts";
 
 /** Value of restic's `--host` for all snapshots. Others in the repository are left alone. */
 export const SNAPSHOT_HOST = "hypercore";
@@ -50,7 +50,7 @@ export interface ClusterSnapshot {
 /** Parses the output of `restic snapshots --json`. Throws a SyntaxError for other text. */
 export function parseSnapshots(json: string): Snapshot[] {
   const listed: (Partial<Snapshot> & { id: string; hostname?: string })[] = JSON.parse(json) ?? [];
-  return listed.filter(({ id, hostname }) => hostname === SNAPSHOT_HOST && isSnapshot(id))
+  return listed.filter(({ id, hostname }) => hostname === SNAPSHOT_HOST && isHash(id))
     .map(({ id, tags = [], original }) => ({ id, tags, original }));
 }
 

@@ -10,6 +10,7 @@ import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
 import { firstToDie } from "../../../runtime/memory/first_to_die.ts";
+import { READ_PARTS } from "../../storage/backups/integrity/schedule.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
 import {
@@ -20,13 +21,7 @@ import {
   type ResticNode,
 } from "../../storage/backups/restic.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
-import {
-  MAX_FORMER_OWNERS,
-  MAX_QUERY_BYTES,
-  MAX_TARGET_RETRIES,
-  QUERY_TIMEOUT_MS,
-  READ_PARTS,
-} from "./limits.ts";
+import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
 import type { Settings } from "./offsite_records.ts";
 import {
   type Mark,

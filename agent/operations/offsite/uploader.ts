@@ -21,7 +21,7 @@ import {
   type VolumeBackup,
 } from "../../storage/backups/consistent_backup.ts";
 import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
-import { isSnapshot } from "../../storage/backups/repository.ts";
+import { isHash } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
 import { Restic, type ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
@@ -323,7 +323,7 @@ class Staging {
 async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
   try {
     const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
-    if (!rows.every(([, snapshot]) => isSnapshot(snapshot))) return undefined;
+    if (!rows.every(([, snapshot]) => isHash(snapshot))) return undefined;
     return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
   } catch {
     return undefined;

@@ -1,6 +1,11 @@
 import { createHash, randomBytes } from "node:crypto";
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { BackupKeySchema, BackupPlaceSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
+import {
+  type BackupDamage,
+  BackupDamageSchema,
+  BackupKeySchema,
+  BackupPlaceSchema,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -24,6 +29,7 @@ export interface BackupPlace {
   volume: string;
   nodeId: string;
   nodeName: string;
+  damage?: BackupDamage;
 }
 
 /**
@@ -74,8 +80,13 @@ export class BackupRecords {
     const prefix = volume === undefined ? PLACE_PREFIX : `${PLACE_PREFIX}${volume}@`;
     return this.#records.list(prefix).map(({ key, value }) => {
       const at = key.lastIndexOf("@");
-      const { nodeName } = fromBinary(BackupPlaceSchema, value!);
-      return { volume: key.slice(PLACE_PREFIX.length, at), nodeId: key.slice(at + 1), nodeName };
+      const { nodeName, damage } = fromBinary(BackupPlaceSchema, value!);
+      return {
+        volume: key.slice(PLACE_PREFIX.length, at),
+        nodeId: key.slice(at + 1),
+        nodeName,
+        ...damage && { damage },
+      };
     });
   }
 
@@ -83,6 +94,21 @@ export class BackupRecords {
     const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
     if (this.#records.get(key) !== undefined) return;
     await this.#records.put(key, toBinary(BackupPlaceSchema, create(BackupPlaceSchema, { nodeName })));
+  }
+
+  /** Changes what is known of damage at a place, if that still exists. Writes nothing if `change` returns the same. */
+  async setDamage(
+    { volume, nodeId }: BackupPlace,
+    change: (known: BackupDamage) => BackupDamage | undefined,
+  ): Promise<void> {
+    const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
+    const record = this.#records.get(key);
+    if (record === undefined) return;
+    const place = fromBinary(BackupPlaceSchema, record.value!);
+    const changed = { ...place, damage: change(place.damage ?? create(BackupDamageSchema)) };
+    if (!equals(BackupPlaceSchema, place, changed)) {
+      await this.#records.put(key, toBinary(BackupPlaceSchema, changed));
+    }
   }
 
   async removePlace({ volume, nodeId }: Pick<BackupPlace, "volume" | "nodeId">): Promise<void> {

@@ -16,6 +16,8 @@ export interface BackupRunsOptions extends BackupNode, FutureTimesOptions {
   repositories: Pick<VolumeRepositories, "catalogs" | "open" | "add" | "complete" | "prune">;
   backupRecords: Pick<BackupRecords, "places">;
   restic: Restic;
+  /** Awaited with the id of each volume whose backup is stored, before its lock is released. */
+  onStored?: (volume: string, signal: AbortSignal) => Promise<void>;
 }
 
 /** A crash-consistent backup of one or more volumes. */
@@ -81,6 +83,7 @@ export class BackupRuns {
       throw error;
     });
     await this.#store(open, { task, participant, ids, dating, ...made });
+    for (const { id } of volumes) await this.#options.onStored?.(id, signal);
     return {
       atMs: made.atMs,
       clockMs: made.clockMs,
@@ -165,7 +168,10 @@ export class BackupRuns {
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
-      const removed = [...replaced[i], ...expiredSnapshots(retained[i], { ...task, volumes: ids, times })];
+      // Lost backups do not count towards `keep`. One from a clock that was ahead would never expire.
+      const lost = repository.catalog.lost.map((each) => each.atMs > atMs ? { ...each, atMs: 0n } : each);
+      const expired = expiredSnapshots([...retained[i], ...lost], { ...task, volumes: ids, times });
+      const removed = [...replaced[i], ...expired];
       await repositories.complete(repository, { removed, keep: task.keep, signal });
     }
     forget();

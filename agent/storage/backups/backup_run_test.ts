@@ -74,7 +74,7 @@ async function scene() {
           step("open").then(() => ({
             volume,
             places: [],
-            catalog: { backups: [] },
+            catalog: { backups: [], lost: [] },
             files: { async *list() {}, async remove() {} },
           })),
         add: (_open: OpenRepository, { atMs }: { atMs: number }) =>

@@ -62,7 +62,7 @@ export class Backups implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   /** This node's parts of backups that have or await the locks of these volumes. */
   readonly #parts = new Set<{ names: readonly string[]; canceled: AbortController }>();
-  /** Names of the volumes whose newest backup has data that a restore has replaced, or may be gone with its node. */
+  /** Names of the volumes whose newest backup has data that a restore has replaced, is damaged, or may be gone with its node. */
   readonly #urgent = new Set<string>();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
@@ -183,6 +183,21 @@ export class Backups implements AsyncDisposable {
     return await this.#withLocks(names, { work: locked, signal }).finally(() => clearInterval(timer));
   }
 
+  /** Runs `work` while no backup of a volume runs. It waits for them, and gives way to {@linkcode whileLocked} as they do. */
+  async betweenBackups<T>(
+    name: string,
+    { work, ...options }: { work: (signal: AbortSignal) => Promise<T>; signal: AbortSignal },
+  ): Promise<T> {
+    const part = { names: [name], canceled: new AbortController() };
+    using scope = new AbortScope([options.signal, part.canceled.signal]);
+    const { signal } = scope;
+    this.#parts.add(part);
+    return await this.#withLocks(part.names, { work: () => work(signal), signal }).catch((error) => {
+      signal.throwIfAborted();
+      throw error;
+    }).finally(() => this.#parts.delete(part));
+  }
+
   #cancel(needed: readonly string[]): void {
     for (const { names, canceled } of this.#parts) {
       const name = names.find((each) => needed.includes(each));
@@ -203,7 +218,7 @@ export class Backups implements AsyncDisposable {
 
   /** Schedules an immediate backup of restored volumes. Until it is done, `node lost` would use the same restore point again. */
   restored(names: readonly string[]): void {
-    this.#expedite(names);
+    this.expedite(names);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -213,7 +228,8 @@ export class Backups implements AsyncDisposable {
     await this.#lock.idle();
   }
 
-  #expedite(names: readonly string[]): void {
+  /** Makes the periodic backups of these volumes due now. */
+  expedite(names: readonly string[]): void {
     for (const name of names) {
       this.#urgent.add(name);
       for (const { id } of this.#options.manager.usersOf(name)) this.#schedule.forget(id);
@@ -226,7 +242,7 @@ export class Backups implements AsyncDisposable {
     while (!signal.aborted) {
       const { nowMs, log } = this.#options;
       try {
-        this.#expedite(this.#lostPlaces.take());
+        this.expedite(this.#lostPlaces.take());
         const all = this.#scheduled();
         for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
         for (const each of this.#schedule.due(all, nowMs())) {

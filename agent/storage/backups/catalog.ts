@@ -50,13 +50,15 @@ export function hasMoreBackups(
 
 /**
  * Reports whether the repositories of two catalogs were created separately, and a mirror of `catalog` would delete backups in `other`
- * that are still to be retained. This happens if all nodes with backups were replaced while they were unreachable.
+ * that are still to be retained. This happens if all nodes with backups were replaced while they were unreachable. Also true if
+ * `other` has a backup intact that `catalog` has lost.
  */
 export function wouldLoseBackups(
   other: Pick<BackupCatalog, "backups">,
-  catalog: Pick<BackupCatalog, "backups">,
+  catalog: Pick<BackupCatalog, "backups" | "lost">,
   keep: number,
 ): boolean {
+  if (catalog.lost.some((backup) => includesAll(other.backups, [backup]))) return true;
   const known = new Set(catalog.backups.map(({ snapshot }) => snapshot));
   return !other.backups.some(({ snapshot }) => known.has(snapshot)) &&
     hasMoreBackups(other, catalog, keep);

@@ -1,7 +1,7 @@
 /**
  * Backups of volumes in restic repositories on other nodes, and restores from them.
  * backups.ts decides when this node's volumes are due; restorer.ts and in_place_restores.ts bring them back.
- * This node also stores the repositories of others (repository_store.ts).
+ * This node also stores the repositories of others (repository_store.ts). integrity/ reads them back and repairs them.
  */
 
 import type { Registry } from "prom-client";
@@ -25,6 +25,7 @@ import type { BackupRecords } from "./backup_records.ts";
 import { clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
+import { Scrubber } from "./integrity/scrubber.ts";
 import { type Connect, type Participant, takePart } from "./joint_run.ts";
 import { volumeOf } from "./repository.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
@@ -141,6 +142,18 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     repositoryNodes,
     scopesOf,
     connect,
+    onStored: (volume, signal) => scrubber.afterBackup(volume, signal),
+    nowMs,
+    log,
+  });
+  const scrubber: Scrubber = new Scrubber({
+    nodeId,
+    core,
+    backupRecords,
+    volumeRecords,
+    repositoryNodes,
+    restic,
+    backups,
     nowMs,
     log,
   });
@@ -197,8 +210,10 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     start() {
       backups.start();
       custody.start();
+      scrubber.start();
     },
     async [Symbol.asyncDispose]() {
+      await scrubber[Symbol.asyncDispose]();
       await inPlace[Symbol.asyncDispose]();
       await backups[Symbol.asyncDispose]();
       await custody[Symbol.asyncDispose]();

@@ -14,6 +14,9 @@ export interface FileName {
   name: string;
 }
 
+/** Size of the pieces in which a file is sent to another node, bytes. */
+export const CHUNK_BYTES = 262_144;
+
 export interface ByteRange {
   offset: number;
   /** Number of bytes; absent to read until the end of the file. */
@@ -52,14 +55,14 @@ export function parseFileName({ type, name }: { type: string; name: string }): F
   );
 }
 
-/** Reports whether a text has the format of a snapshot id. */
-export function isSnapshot(text: string): boolean {
+/** Reports whether a text has the format of a file's name, and thus of a snapshot id. */
+export function isHash(text: string): boolean {
   return HASH.test(text);
 }
 
 /** Returns the id of a snapshot as an argument of restic. Throws `invalid` for other text, which restic could take for an option. */
 export function snapshotArgument(snapshot: string): string {
-  if (isSnapshot(snapshot)) return snapshot;
+  if (isHash(snapshot)) return snapshot;
   throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": the id is malformed`);
 }
 

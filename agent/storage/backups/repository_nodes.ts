@@ -1,9 +1,13 @@
-import { type BackupCatalog, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import {
+  type Backup,
+  type BackupCatalog,
+  RepositoryService,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS } from "./catalog.ts";
-import { isSnapshot, type RepositoryFiles } from "./repository.ts";
+import { isHash, type RepositoryFiles } from "./repository.ts";
 import { type FetchContext, fetchRepository, remoteFiles } from "./repository_service.ts";
 import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
 
@@ -50,13 +54,35 @@ export class RepositoryNodes {
   /** Changes the catalog of a repository on a node. Returns the new catalog. */
   async change(
     nodeId: string,
-    { repository, ...wanted }: CatalogChange & { repository: string },
+    { repository, ...change }: CatalogChange & { repository: string },
     { signal }: CallOptions,
   ): Promise<BackupCatalog> {
-    if (this.#isSelf(nodeId)) return checked(await this.#options.repositoryStore.change(repository, wanted));
-    const { added, removed = [], prunedAtMs = 0 } = wanted;
-    const change = { repository, added, removed: [...removed], prunedAtMs: BigInt(prunedAtMs) };
-    return checked((await this.#client(nodeId).changeCatalog(change, { signal })).catalog!);
+    if (this.#isSelf(nodeId)) return checked(await this.#options.repositoryStore.change(repository, change));
+    const { added, removed = [], lost = [], healed = [], prunedAtMs = 0 } = change;
+    const request = {
+      repository,
+      added,
+      removed: [...removed],
+      lost: [...lost],
+      healed: [...healed],
+      prunedAtMs: BigInt(prunedAtMs),
+    };
+    return checked((await this.#client(nodeId).changeCatalog(request, { signal })).catalog!);
+  }
+
+  /** Has a node verify a repository; see {@linkcode RepositoryStore.readBack}. With `isFull`, that can take hours. */
+  async readBack(
+    nodeId: string,
+    { repository, isFull, signal }: Required<CallOptions> & { repository: string; isFull: boolean },
+  ): Promise<BackupCatalog> {
+    if (this.#isSelf(nodeId)) {
+      return checked(
+        await this.#options.repositoryStore.readBack(repository, { isFull, nowMs: Date.now(), signal }),
+      );
+    }
+    return checked(
+      (await this.#client(nodeId).readBack({ repository, isFull }, { signal, timeoutMs: 0 })).catalog!,
+    );
   }
 
   /** Mirrors a repository from one node (`from`) to another (`nodeId`). */
@@ -139,9 +165,6 @@ export async function listBackups(
  * Omits the backups with an invalid snapshot id or time. Other nodes write all catalogs, also those that this node stores.
  */
 function checked(catalog: BackupCatalog): BackupCatalog {
-  const isTime = (ms: bigint) => ms > 0n && ms <= MAX_DATE_MS;
-  return {
-    ...catalog,
-    backups: catalog.backups.filter(({ snapshot, atMs }) => isSnapshot(snapshot) && isTime(atMs)),
-  };
+  const isValid = ({ snapshot, atMs }: Backup) => isHash(snapshot) && atMs > 0n && atMs <= MAX_DATE_MS;
+  return { ...catalog, backups: catalog.backups.filter(isValid), lost: catalog.lost.filter(isValid) };
 }

@@ -33,9 +33,18 @@ export function repositoryService(
       catalogs: await store.catalogs(volume),
       clockMs: BigInt(Date.now()),
     }),
-    async changeCatalog({ repository, added, removed, prunedAtMs }) {
-      const change = { added, removed, ...(prunedAtMs !== 0n && { prunedAtMs: Number(prunedAtMs) }) };
+    async changeCatalog({ repository, added, removed, prunedAtMs, lost, healed }) {
+      const change = {
+        added,
+        removed,
+        lost,
+        healed,
+        ...(prunedAtMs !== 0n && { prunedAtMs: Number(prunedAtMs) }),
+      };
       return { catalog: await store.change(repository, change) };
+    },
+    async readBack({ repository, isFull }, { signal }) {
+      return { catalog: await store.readBack(repository, { isFull, nowMs: Date.now(), signal }) };
     },
     async *listFiles({ repository, type }, { signal }) {
       let files: RepositoryFile[] = [];

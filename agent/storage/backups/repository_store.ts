@@ -1,11 +1,12 @@
 import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
-import { dirname } from "node:path";
-import { create, fromJsonString, toJsonString } from "@bufbuild/protobuf";
+import { basename, dirname } from "node:path";
+import { create, equals, fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import {
   type Backup,
   type BackupCatalog,
   BackupCatalogSchema,
+  ReadingSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
@@ -16,12 +17,16 @@ import {
   syncDirectory,
   writeAtomically,
 } from "../../../runtime/lib/files.ts";
+import { readSpare, reconcile, writeSpare } from "./integrity/spares.ts";
+import { readBack, type ReadBackOptions } from "./integrity/stored_files.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
 import {
   type ByteRange,
+  CHUNK_BYTES,
   FILE_TYPES,
   type FileName,
   type FileType,
+  isHash,
   parseFileName,
   type RepositoryFiles,
   volumeOf,
@@ -36,13 +41,17 @@ const DISK_FULL = "the disk of the node is nearly full";
 const CATALOG = "catalog.json";
 /** Directory of incomplete files in a repository. */
 const DRAFTS = "drafts";
-const CHUNK_BYTES = 262_144;
+/** Directory of the second copies of the catalog, the configuration and the keys. */
+const SPARES = "spares";
 
 /** Change to a repository's catalog: a new or changed backup, ids of removed snapshots, and the time of a pruning. */
 export interface CatalogChange {
   added?: Backup;
   removed?: readonly string[];
   prunedAtMs?: number;
+  /** Ids of the snapshots whose backups count as lost from now on, and of those that do not. */
+  lost?: readonly string[];
+  healed?: readonly string[];
 }
 
 /**
@@ -73,7 +82,8 @@ export class RepositoryStore {
 
   /** Returns the catalog of a repository. If the repository does not exist, the catalog is empty. */
   async catalog(repository: string): Promise<BackupCatalog> {
-    const text = await Deno.readTextFile(`${this.#path(repository)}/${CATALOG}`).catch(ignoreMissing);
+    const text = (await readSpare(this.#sparePath(repository, CATALOG)))?.toString() ??
+      await Deno.readTextFile(`${this.#path(repository)}/${CATALOG}`).catch(ignoreMissing);
     if (text === undefined) return create(BackupCatalogSchema, { repository });
     return fromJsonString(BackupCatalogSchema, text, { ignoreUnknownFields: true });
   }
@@ -84,12 +94,12 @@ export class RepositoryStore {
    */
   async change(
     repository: string,
-    { added, removed = [], prunedAtMs }: CatalogChange,
+    { added, removed = [], prunedAtMs, lost = [], healed = [] }: CatalogChange,
   ): Promise<BackupCatalog> {
     for (const name of removed) parseFileName({ type: "snapshots", name });
     return await this.#lock.run(repository, async () => {
       const catalog = await this.catalog(repository);
-      const left = catalog.backups.filter(({ snapshot }) => {
+      const left = [...catalog.backups, ...catalog.lost].filter(({ snapshot }) => {
         return !removed.includes(snapshot) && snapshot !== added?.snapshot;
       });
       if (added !== undefined) {
@@ -103,21 +113,53 @@ export class RepositoryStore {
         }
         left.push(added);
       }
+      const marked = new Set([...catalog.lost.map(({ snapshot }) => snapshot), ...lost]).difference(
+        new Set(healed),
+      );
+      left.sort((a, b) => Number(a.atMs - b.atMs));
       const changed = create(BackupCatalogSchema, {
         ...catalog,
-        backups: left.sort((a, b) => Number(a.atMs - b.atMs)),
+        backups: left.filter(({ snapshot }) => !marked.has(snapshot)),
+        lost: left.filter(({ snapshot }) => marked.has(snapshot)),
+        reading: catalog.reading ?? firstReading(),
         prunedAtMs: prunedAtMs === undefined ? catalog.prunedAtMs : BigInt(prunedAtMs),
       });
-      await this.replace(changed);
+      if (!equals(BackupCatalogSchema, catalog, changed)) await this.#save(changed);
       for (const name of removed) await this.files(repository).remove({ type: "snapshots", name });
       return changed;
     });
   }
 
+  /** Replaces a catalog by that of another node. */
   async replace(catalog: BackupCatalog): Promise<void> {
-    const path = this.#path(catalog.repository);
-    await makeDirectory(path, { mode: 0o700 });
-    await writeAtomically(`${path}/${CATALOG}`, toJsonString(BackupCatalogSchema, catalog));
+    await this.#lock.run(catalog.repository, async () => {
+      const { reading = firstReading() } = await this.catalog(catalog.repository);
+      await this.#save({ ...catalog, reading });
+    });
+  }
+
+  /** Mends the files that have spares, and verifies the others that are due. Returns the catalog, which has the result. */
+  async readBack(
+    repository: string,
+    options: Omit<ReadBackOptions, "last" | "rewrite">,
+  ): Promise<BackupCatalog> {
+    const before = await this.catalog(repository);
+    if (before.reading === undefined) return before;
+    await this.#lock.run(repository, () => this.#reconcileSpares(repository));
+    const reading = await readBack(this.files(repository), {
+      ...options,
+      last: before.reading,
+      rewrite: async (file, content) =>
+        await writeAtomically(this.#filePath(repository, file), content, {
+          draft: await this.#newDraft(repository),
+        }),
+    });
+    return await this.#lock.run(repository, async () => {
+      const catalog = await this.catalog(repository);
+      if (catalog.reading === undefined || equals(ReadingSchema, catalog.reading, reading)) return catalog;
+      await this.#save({ ...catalog, reading });
+      return { ...catalog, reading };
+    });
   }
 
   /** Deletes a repository with all its backups, if it exists. */
@@ -125,6 +167,7 @@ export class RepositoryStore {
     await this.#lock.run(repository, async () => {
       const path = this.#path(repository);
       // First the catalog, so that an interrupted removal leaves no backup that looks complete.
+      await removeAll(`${path}/${SPARES}`);
       await removeAll(`${path}/${CATALOG}`);
       await syncDirectory(path).catch(ignoreMissing);
       await removeAll(path);
@@ -138,8 +181,42 @@ export class RepositoryStore {
       list: (type) => listFiles(root, type),
       read: (file, range) => readFile(this.#filePath(repository, file), range),
       write: (file, content, signal) => this.#write(repository, file, { content, signal }),
-      remove: (file) => removeAll(this.#filePath(repository, file)),
+      remove: (file) => {
+        const path = this.#filePath(repository, file);
+        if (!hasSpare(file)) return removeAll(path);
+        return this.#lock.run(repository, async () => {
+          await removeAll(this.#sparePath(repository, basename(path)));
+          await removeAll(path);
+        });
+      },
     };
+  }
+
+  async #save(catalog: BackupCatalog): Promise<void> {
+    const content = new TextEncoder().encode(toJsonString(BackupCatalogSchema, catalog));
+    await writeSpare(this.#sparePath(catalog.repository, CATALOG), content);
+    await writeAtomically(`${this.#path(catalog.repository)}/${CATALOG}`, content);
+  }
+
+  async #reconcileSpares(repository: string): Promise<void> {
+    const root = this.#path(repository);
+    const keys = new Set(
+      [...await namesIn(`${root}/keys`), ...await namesIn(`${root}/${SPARES}`)].filter(isHash),
+    );
+    for (const path of [CATALOG, "config", ...keys.values().map((name) => `keys/${name}`)]) {
+      await reconcile(`${root}/${path}`, this.#sparePath(repository, basename(path)));
+    }
+  }
+
+  /** Returns an unused path for an incomplete file. */
+  async #newDraft(repository: string): Promise<string> {
+    const drafts = `${this.#path(repository)}/${DRAFTS}`;
+    await makeDirectory(drafts, { mode: 0o700 });
+    return `${drafts}/${crypto.randomUUID()}`;
+  }
+
+  #sparePath(repository: string, name: string): string {
+    return `${this.#path(repository)}/${SPARES}/${name}`;
   }
 
   async #write(
@@ -152,14 +229,12 @@ export class RepositoryStore {
     if (file.size > MAX_REPOSITORY_FILE_BYTES) {
       throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
     }
-    const drafts = `${this.#path(repository)}/${DRAFTS}`;
-    await makeDirectory(drafts, { mode: 0o700 });
-    const { bavail, blocks, bsize } = await statfs(drafts);
+    const draft = await this.#newDraft(repository);
+    const { bavail, blocks, bsize } = await statfs(dirname(draft));
     if (bavail * bsize - file.size < blocks * bsize * this.#reserve) {
       throw refuse("exhausted", DISK_FULL);
     }
     const path = this.#filePath(repository, file);
-    const draft = `${drafts}/${crypto.randomUUID()}`;
     try {
       const { size, hash } = await writeDraft(draft, content, { maxBytes: file.size, signal });
       if (size !== file.size) throw refuse("invalid", `${size} of ${file.size} bytes arrived`);
@@ -167,7 +242,12 @@ export class RepositoryStore {
         throw refuse("invalid", "its content was damaged on the way");
       }
       await makeDirectory(dirname(path), { mode: 0o700 });
-      await Deno.rename(draft, path);
+      if (hasSpare(file)) {
+        await this.#lock.run(repository, async () => {
+          await writeSpare(this.#sparePath(repository, basename(path)), await Deno.readFile(draft));
+          await Deno.rename(draft, path);
+        });
+      } else await Deno.rename(draft, path);
       await syncDirectory(dirname(path));
     } finally {
       await removeAll(draft);
@@ -199,6 +279,12 @@ export async function mirrorRepository(
 ): Promise<void> {
   const { repository } = catalog;
   const own = store.files(repository);
+  const isPruned = catalog.prunedAtMs !== (await store.catalog(repository)).prunedAtMs;
+  // Only pruning deletes data on purpose. Otherwise the other node may have lost the file, and will need it back.
+  const isNeeded = ({ type, name }: FileName) =>
+    type === "data"
+      ? !isPruned
+      : [...catalog.backups, ...catalog.lost].some(({ snapshot }) => snapshot === name);
   const extra: FileName[] = [];
   let doneBytes = 0;
   for (const type of FILE_TYPES.filter((each) => each !== "locks")) {
@@ -207,7 +293,7 @@ export async function mirrorRepository(
     for await (const { name, size } of own.list(type)) {
       // Names are digests of the content, except that of `config`, whose size is always the same.
       if (type !== "config" && wanted.get(name) === size) wanted.delete(name);
-      else if (!wanted.has(name)) extra.push({ type, name });
+      else if (!wanted.has(name) && !isNeeded({ type, name })) extra.push({ type, name });
     }
     const totalBytes = wanted.values().reduce((sum, size) => sum + size, doneBytes);
     for (const [name, size] of wanted) {
@@ -222,6 +308,14 @@ export async function mirrorRepository(
 /** Reports whether a write to this or another node's repositories failed for lack of disk space, and not because of another limit. */
 export function isDiskFull(error: unknown): boolean {
   return error instanceof RuntimeError && error.code === "exhausted" && error.message.endsWith(DISK_FULL);
+}
+
+function hasSpare({ type }: FileName): boolean {
+  return type === "config" || type === "keys";
+}
+
+function firstReading() {
+  return create(ReadingSchema, { readAtMs: BigInt(Date.now()) });
 }
 
 async function writeDraft(

@@ -49,7 +49,8 @@ Deno.test("a torn or damaged upload leaves a repository unchanged, and no backup
     await copy.files(REPOSITORY).write(one, ReadableStream.from([bytes("one")]));
     await mirrorRepository(copy, { catalog, files }, new AbortController().signal);
     assert.deepEqual(await Array.fromAsync(copy.files(REPOSITORY).list("snapshots")), [two]);
-    assert.deepEqual(await copy.catalogs("pg"), [catalog]);
+    const { reading } = await copy.catalog(REPOSITORY);
+    assert.deepEqual(await copy.catalogs("pg"), [{ ...catalog, reading }]);
     await copy.remove(REPOSITORY);
     assert.deepEqual(await copy.catalogs(), []);
   } finally {

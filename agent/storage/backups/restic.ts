@@ -81,6 +81,20 @@ export interface ReadableSnapshot {
   read(args: readonly string[], options: Required<Pick<ResticRun, "onStdout" | "signal">>): Promise<unknown>;
 }
 
+/** A failure of restic, with the code `failed`. If an error of the repository's node has ended it, that is the `cause`. */
+export class ResticError extends RuntimeError {
+  /** Error output of restic; empty with a `cause`. */
+  readonly stderr: string;
+
+  constructor(
+    [command]: readonly string[],
+    { reason, stderr = "", cause }: { reason: string; stderr?: string; cause?: unknown },
+  ) {
+    super("failed", `Cannot run "restic ${command}": ${reason}`, { cause });
+    this.stderr = stderr;
+  }
+}
+
 /** Runs the backup program restic (Debian's package), which encrypts, deduplicates and compresses backups. */
 export class Restic {
   readonly #cacheDir: string;
@@ -123,7 +137,7 @@ export class Restic {
     await digHoles(data, options.signal);
   }
 
-  /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */
+  /** Runs a restic command on a repository. Throws {@linkcode ResticError} if it fails. */
   async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
     const { access, cwd } = options;
     const cache = this.#cacheOf(options.repository);
@@ -150,11 +164,12 @@ export class Restic {
       idleMs: RESTIC_IDLE_MS,
       signal: scope.signal,
     }).catch((error) => {
-      throw gateway.broken.aborted ? failure(args, reasonOf(gateway.broken.reason)) : error;
+      const cause = gateway.broken.reason;
+      throw gateway.broken.aborted ? new ResticError(args, { reason: reasonOf(cause), cause }) : error;
     });
     const isComplete = code === 0;
     if (!isComplete && (code !== EXIT_INCOMPLETE || args[0] !== "backup")) {
-      throw failure(args, endedBy === "SIGKILL" ? KILLED : lastLine(stderr));
+      throw new ResticError(args, { reason: endedBy === "SIGKILL" ? KILLED : lastLine(stderr), stderr });
     }
     return { isComplete, snapshots: gateway.snapshots, output };
   }
@@ -166,6 +181,11 @@ export class Restic {
     for (const { name, isDirectory } of await entriesOf(cache)) {
       if (isDirectory) await removeAll(`${cache}/${name}/snapshots`);
     }
+  }
+
+  /** Removes the cache of a repository. */
+  async forgetAll(repository: string): Promise<void> {
+    await removeAll(this.#cacheOf(repository));
   }
 
   /** Removes the caches of all repositories except those in `needed`. */
@@ -351,10 +371,6 @@ async function* startingWith<T>(first: T, rest: AsyncIterator<T>): AsyncGenerato
 
 async function entriesOf(dir: string): Promise<Deno.DirEntry[]> {
   return await Array.fromAsync(Deno.readDir(dir)).catch(ignoreMissing) ?? [];
-}
-
-function failure([command]: readonly string[], reason: string): RuntimeError {
-  return new RuntimeError("failed", `Cannot run "restic ${command}": ${reason}`);
 }
 
 function lastLine(text: string): string {

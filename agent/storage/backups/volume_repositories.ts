@@ -310,24 +310,22 @@ export class VolumeRepositories {
    */
   async #prune(
     { places: [{ nodeId }], ...open }: OpenRepository,
-    { backups, prunedAtMs }: BackupCatalog,
+    { backups, lost, prunedAtMs }: BackupCatalog,
     signal: AbortSignal,
   ): Promise<void> {
     const { repositoryNodes, restic, nowMs, log } = this.#options;
     const { repository, files } = open;
     // A time in the future comes from a clock that was ahead.
     if (Math.abs(nowMs() - Number(prunedAtMs)) < PRUNE_MS) return;
+    // restic refuses to prune while a snapshot lacks data, and the rest of a lost backup is kept until it expires.
+    if (lost.length > 0) return;
     try {
       if (prunedAtMs !== 0n) {
         // Snapshots of interrupted backups.
         for await (const file of files.list("snapshots", signal)) {
           if (!backups.some(({ snapshot }) => snapshot === file.name)) await files.remove(file, signal);
         }
-        await restic.run(["prune"], { ...open, signal }).catch(async (error) => {
-          // Pruning fails if a file is lost. While the index lists that file, no backup would store its data again.
-          await restic.run(["rebuild-index"], { ...open, signal });
-          throw error;
-        });
+        await restic.run(["prune"], { ...open, signal });
       }
       await repositoryNodes.change(nodeId, { repository, prunedAtMs: nowMs() }, { signal });
     } catch (error) {

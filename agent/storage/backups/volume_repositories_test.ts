@@ -1,15 +1,12 @@
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import { type Backup, BackupCatalogSchema, BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
-import { PRUNE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import { type CatalogChange, RepositoryStore } from "./repository_store.ts";
-import { Restic } from "./restic.ts";
 import {
   type OpenRepository,
   VolumeRepositories,
@@ -115,34 +112,4 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
     await repositories.complete(open, { keep: 3, removed: [], signal });
   }
   assert.deepEqual([...stored.keys()], ["n3"]);
-});
-
-Deno.test("after the daily pruning, a backup stores the data of a lost file again", async () => {
-  await using stack = new AsyncDisposableStack();
-  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const restic = new Restic(`${dir}/cache`), { signal } = new AbortController();
-  const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
-  const run = {
-    repository: REPOSITORY,
-    password: "password",
-    files,
-    cwd: dir,
-    access: { readable: [`${dir}/file`] },
-  };
-  const content = randomBytes(10_000).toString("hex");
-  await Deno.writeTextFile(`${dir}/file`, content);
-  await restic.run(["init"], run);
-  const { snapshots: [snapshot] } = await restic.run(["backup", "file"], run);
-  await files.remove((await Array.fromAsync(files.list("data"))).sort((a, b) => b.size - a.size)[0]);
-  const catalog = create(BackupCatalogSchema, { backups: [{ snapshot }], prunedAtMs: 1n });
-  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
-    repositoryNodes: { change: () => Promise.resolve(catalog) },
-    restic,
-    nowMs: () => 1 + PRUNE_MS,
-    log: silentLog,
-  }));
-  const open = fake<OpenRepository>({ ...run, places: [{ nodeId: "n2" }], surplus: [] });
-  await repositories.complete(open, { keep: 1, removed: [], signal });
-  await restic.run(["backup", "--parent", snapshot, "file"], run);
-  assert.equal((await restic.run(["dump", "latest", "file"], run)).output, content);
 });

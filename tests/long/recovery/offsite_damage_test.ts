@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { basename } from "node:path";
-import { READ_PARTS } from "../../../agent/operations/offsite/limits.ts";
+import { READ_PARTS } from "../../../agent/storage/backups/integrity/schedule.ts";
 import { runCli } from "../../../cli/testing/run_cli.ts";
 import { dataFiles, startTarget } from "../../support/offsite_targets.ts";
 import { startNodes } from "../../cluster/nodes.ts";

@@ -15,6 +15,7 @@ import {
   mirrorWarnings,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { damagedBackups } from "./backup_damage.ts";
 import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
@@ -249,6 +250,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...versions(live),
     ...networkFindings(snapshot),
     ...lateBackups(snapshot),
+    ...damagedBackups(snapshot),
     ...lateOffsite(snapshot),
     ...volumeProblems(snapshot),
   ];

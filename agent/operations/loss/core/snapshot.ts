@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { BackupDamage } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NodeProbe } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Headcount } from "../../../cluster/state/core/rank.ts";
@@ -128,7 +129,7 @@ export interface VolumeInfo {
   /** As it will be after a joint step in progress, so not always a chosen value. */
   register: Register;
   /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
-  places: readonly { nodeId: string; timesMs?: readonly number[] }[];
+  places: readonly { nodeId: string; timesMs?: readonly number[]; damage?: BackupDamage }[];
   /** Time of its data in the newest offsite backup, milliseconds since the epoch; absent if there is none. */
   offsiteAtMs?: number;
 }
@@ -185,7 +186,7 @@ export function nodeName({ nodes }: Pick<Snapshot, "nodes">, id: string): string
 }
 
 /** Returns the command that backs up a workload's volume. `restore` of an application needs a backup of all its volumes. */
-export function backupCommand({ replica }: WorkloadInfo["request"], volume: string): string {
+export function backupCommand({ replica }: Pick<WorkloadInfo["request"], "replica">, volume: string): string {
   return replica ? `hypercore backup ${replica.application}` : `hypercore volume backup ${volume}`;
 }
 

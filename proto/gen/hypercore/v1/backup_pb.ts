@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/backup.proto.
  */
 export const file_hypercore_v1_backup: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvYmFja3VwLnByb3RvEgxoeXBlcmNvcmUudjEiMwoTQ3JlYXRlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDAoEbm9kZRgCIAEoCSJGChRDcmVhdGVCYWNrdXBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCRIQCgh3YXJuaW5ncxgDIAMoCSJVChRSZXN0b3JlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFYXRfbXMYAiABKAMSEAoIbmV3X25hbWUYAyABKAkSDAoEbm9kZRgEIAEoCSJEChVSZXN0b3JlQmFja3VwUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiJgoUUmVtb3ZlQmFja3Vwc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIhcKFVJlbW92ZUJhY2t1cHNSZXNwb25zZSJgCg1CYWNrdXBDYXRhbG9nEhIKCnJlcG9zaXRvcnkYASABKAkSJQoHYmFja3VwcxgCIAMoCzIULmh5cGVyY29yZS52MS5CYWNrdXASFAoMcHJ1bmVkX2F0X21zGAMgASgDImsKBkJhY2t1cBIQCghzbmFwc2hvdBgBIAEoCRINCgVhdF9tcxgCIAEoAxIQCgh3b3JrbG9hZBgDIAEoCRIOCgZ0YXJnZXQYBCABKAkSDwoHdm9sdW1lcxgFIAMoCRINCgVtb3VudBgGIAEoCSIlChNMaXN0Q2F0YWxvZ3NSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCSJXChRMaXN0Q2F0YWxvZ3NSZXNwb25zZRItCghjYXRhbG9ncxgBIAMoCzIbLmh5cGVyY29yZS52MS5CYWNrdXBDYXRhbG9nEhAKCGNsb2NrX21zGAIgASgDInYKFENoYW5nZUNhdGFsb2dSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSIwoFYWRkZWQYAiABKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEg8KB3JlbW92ZWQYAyADKAkSFAoMcHJ1bmVkX2F0X21zGAQgASgDIkUKFUNoYW5nZUNhdGFsb2dSZXNwb25zZRIsCgdjYXRhbG9nGAEgASgLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENhdGFsb2ciOgoOUmVwb3NpdG9yeUZpbGUSDAoEdHlwZRgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBHNpemUYAyABKAQiNAoQTGlzdEZpbGVzUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEgwKBHR5cGUYAiABKAkiQAoRTGlzdEZpbGVzUmVzcG9uc2USKwoFZmlsZXMYASADKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUicQoPUmVhZEZpbGVSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSKgoEZmlsZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZXBvc2l0b3J5RmlsZRIOCgZvZmZzZXQYAyABKAQSDgoGbGVuZ3RoGAQgASgEIiAKEFJlYWRGaWxlUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJgChBXcml0ZUZpbGVSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSKgoEZmlsZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZXBvc2l0b3J5RmlsZRIMCgRkYXRhGAMgASgMIhMKEVdyaXRlRmlsZVJlc3BvbnNlIlMKEVJlbW92ZUZpbGVSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSKgoEZmlsZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZXBvc2l0b3J5RmlsZSIUChJSZW1vdmVGaWxlUmVzcG9uc2UiOQoNTWlycm9yUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEhQKDGZyb21fbm9kZV9pZBgCIAEoCSIQCg5NaXJyb3JSZXNwb25zZSItChdSZW1vdmVSZXBvc2l0b3J5UmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJIhoKGFJlbW92ZVJlcG9zaXRvcnlSZXNwb25zZSIdCglCYWNrdXBLZXkSEAoIcGFzc3dvcmQYASABKAkiIAoLQmFja3VwUGxhY2USEQoJbm9kZV9uYW1lGAEgASgJMooCCg1CYWNrdXBTZXJ2aWNlEk8KBkNyZWF0ZRIhLmh5cGVyY29yZS52MS5DcmVhdGVCYWNrdXBSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkNyZWF0ZUJhY2t1cFJlc3BvbnNlElIKB1Jlc3RvcmUSIi5oeXBlcmNvcmUudjEuUmVzdG9yZUJhY2t1cFJlcXVlc3QaIy5oeXBlcmNvcmUudjEuUmVzdG9yZUJhY2t1cFJlc3BvbnNlElQKCVJlbW92ZUFsbBIiLmh5cGVyY29yZS52MS5SZW1vdmVCYWNrdXBzUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVCYWNrdXBzUmVzcG9uc2UyqgUKEVJlcG9zaXRvcnlTZXJ2aWNlElUKDExpc3RDYXRhbG9ncxIhLmh5cGVyY29yZS52MS5MaXN0Q2F0YWxvZ3NSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RDYXRhbG9nc1Jlc3BvbnNlElgKDUNoYW5nZUNhdGFsb2cSIi5oeXBlcmNvcmUudjEuQ2hhbmdlQ2F0YWxvZ1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ2hhbmdlQ2F0YWxvZ1Jlc3BvbnNlEk4KCUxpc3RGaWxlcxIeLmh5cGVyY29yZS52MS5MaXN0RmlsZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RGaWxlc1Jlc3BvbnNlMAESSwoIUmVhZEZpbGUSHS5oeXBlcmNvcmUudjEuUmVhZEZpbGVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRGaWxlUmVzcG9uc2UwARJOCglXcml0ZUZpbGUSHi5oeXBlcmNvcmUudjEuV3JpdGVGaWxlUmVxdWVzdBofLmh5cGVyY29yZS52MS5Xcml0ZUZpbGVSZXNwb25zZSgBEk8KClJlbW92ZUZpbGUSHy5oeXBlcmNvcmUudjEuUmVtb3ZlRmlsZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVtb3ZlRmlsZVJlc3BvbnNlEkMKBk1pcnJvchIbLmh5cGVyY29yZS52MS5NaXJyb3JSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLk1pcnJvclJlc3BvbnNlEmEKEFJlbW92ZVJlcG9zaXRvcnkSJS5oeXBlcmNvcmUudjEuUmVtb3ZlUmVwb3NpdG9yeVJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVtb3ZlUmVwb3NpdG9yeVJlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChloeXBlcmNvcmUvdjEvYmFja3VwLnByb3RvEgxoeXBlcmNvcmUudjEiMwoTQ3JlYXRlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDAoEbm9kZRgCIAEoCSJGChRDcmVhdGVCYWNrdXBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCRIQCgh3YXJuaW5ncxgDIAMoCSJVChRSZXN0b3JlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFYXRfbXMYAiABKAMSEAoIbmV3X25hbWUYAyABKAkSDAoEbm9kZRgEIAEoCSJEChVSZXN0b3JlQmFja3VwUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiJgoUUmVtb3ZlQmFja3Vwc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIhcKFVJlbW92ZUJhY2t1cHNSZXNwb25zZSKsAQoNQmFja3VwQ2F0YWxvZxISCgpyZXBvc2l0b3J5GAEgASgJEiUKB2JhY2t1cHMYAiADKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEhQKDHBydW5lZF9hdF9tcxgDIAEoAxIiCgRsb3N0GAQgAygLMhQuaHlwZXJjb3JlLnYxLkJhY2t1cBImCgdyZWFkaW5nGAUgASgLMhUuaHlwZXJjb3JlLnYxLlJlYWRpbmciVQoHUmVhZGluZxIRCglyZWFkX3BhcnQYASABKA0SEgoKcmVhZF9hdF9tcxgCIAEoAxIPCgdkYW1hZ2VkGAMgAygJEhIKCnVucmVhZGFibGUYBCADKAkiawoGQmFja3VwEhAKCHNuYXBzaG90GAEgASgJEg0KBWF0X21zGAIgASgDEhAKCHdvcmtsb2FkGAMgASgJEg4KBnRhcmdldBgEIAEoCRIPCgd2b2x1bWVzGAUgAygJEg0KBW1vdW50GAYgASgJIiUKE0xpc3RDYXRhbG9nc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIlcKFExpc3RDYXRhbG9nc1Jlc3BvbnNlEi0KCGNhdGFsb2dzGAEgAygLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENhdGFsb2cSEAoIY2xvY2tfbXMYAiABKAMilAEKFENoYW5nZUNhdGFsb2dSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSIwoFYWRkZWQYAiABKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEg8KB3JlbW92ZWQYAyADKAkSFAoMcHJ1bmVkX2F0X21zGAQgASgDEgwKBGxvc3QYBSADKAkSDgoGaGVhbGVkGAYgAygJIkUKFUNoYW5nZUNhdGFsb2dSZXNwb25zZRIsCgdjYXRhbG9nGAEgASgLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENhdGFsb2ciNgoPUmVhZEJhY2tSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSDwoHaXNfZnVsbBgCIAEoCCJAChBSZWFkQmFja1Jlc3BvbnNlEiwKB2NhdGFsb2cYASABKAsyGy5oeXBlcmNvcmUudjEuQmFja3VwQ2F0YWxvZyI6Cg5SZXBvc2l0b3J5RmlsZRIMCgR0eXBlGAEgASgJEgwKBG5hbWUYAiABKAkSDAoEc2l6ZRgDIAEoBCI0ChBMaXN0RmlsZXNSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSDAoEdHlwZRgCIAEoCSJAChFMaXN0RmlsZXNSZXNwb25zZRIrCgVmaWxlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5SZXBvc2l0b3J5RmlsZSJxCg9SZWFkRmlsZVJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIqCgRmaWxlGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlcG9zaXRvcnlGaWxlEg4KBm9mZnNldBgDIAEoBBIOCgZsZW5ndGgYBCABKAQiIAoQUmVhZEZpbGVSZXNwb25zZRIMCgRkYXRhGAEgASgMImAKEFdyaXRlRmlsZVJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIqCgRmaWxlGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlcG9zaXRvcnlGaWxlEgwKBGRhdGEYAyABKAwiEwoRV3JpdGVGaWxlUmVzcG9uc2UiUwoRUmVtb3ZlRmlsZVJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIqCgRmaWxlGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlcG9zaXRvcnlGaWxlIhQKElJlbW92ZUZpbGVSZXNwb25zZSI5Cg1NaXJyb3JSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSFAoMZnJvbV9ub2RlX2lkGAIgASgJIhAKDk1pcnJvclJlc3BvbnNlIi0KF1JlbW92ZVJlcG9zaXRvcnlSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkiGgoYUmVtb3ZlUmVwb3NpdG9yeVJlc3BvbnNlIh0KCUJhY2t1cEtleRIQCghwYXNzd29yZBgBIAEoCSJMCgtCYWNrdXBQbGFjZRIRCglub2RlX25hbWUYASABKAkSKgoGZGFtYWdlGAIgASgLMhouaHlwZXJjb3JlLnYxLkJhY2t1cERhbWFnZSJaCgxCYWNrdXBEYW1hZ2USDAoEbG9zdBgBIAEoDRIWCg5pc19uZXdlc3RfbG9zdBgCIAEoCBITCgtmb3VuZF9hdF9tcxgDIAEoAxIPCgdwcm9ibGVtGAQgASgJMooCCg1CYWNrdXBTZXJ2aWNlEk8KBkNyZWF0ZRIhLmh5cGVyY29yZS52MS5DcmVhdGVCYWNrdXBSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkNyZWF0ZUJhY2t1cFJlc3BvbnNlElIKB1Jlc3RvcmUSIi5oeXBlcmNvcmUudjEuUmVzdG9yZUJhY2t1cFJlcXVlc3QaIy5oeXBlcmNvcmUudjEuUmVzdG9yZUJhY2t1cFJlc3BvbnNlElQKCVJlbW92ZUFsbBIiLmh5cGVyY29yZS52MS5SZW1vdmVCYWNrdXBzUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVCYWNrdXBzUmVzcG9uc2Uy9QUKEVJlcG9zaXRvcnlTZXJ2aWNlElUKDExpc3RDYXRhbG9ncxIhLmh5cGVyY29yZS52MS5MaXN0Q2F0YWxvZ3NSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RDYXRhbG9nc1Jlc3BvbnNlElgKDUNoYW5nZUNhdGFsb2cSIi5oeXBlcmNvcmUudjEuQ2hhbmdlQ2F0YWxvZ1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ2hhbmdlQ2F0YWxvZ1Jlc3BvbnNlEkkKCFJlYWRCYWNrEh0uaHlwZXJjb3JlLnYxLlJlYWRCYWNrUmVxdWVzdBoeLmh5cGVyY29yZS52MS5SZWFkQmFja1Jlc3BvbnNlEk4KCUxpc3RGaWxlcxIeLmh5cGVyY29yZS52MS5MaXN0RmlsZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RGaWxlc1Jlc3BvbnNlMAESSwoIUmVhZEZpbGUSHS5oeXBlcmNvcmUudjEuUmVhZEZpbGVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRGaWxlUmVzcG9uc2UwARJOCglXcml0ZUZpbGUSHi5oeXBlcmNvcmUudjEuV3JpdGVGaWxlUmVxdWVzdBofLmh5cGVyY29yZS52MS5Xcml0ZUZpbGVSZXNwb25zZSgBEk8KClJlbW92ZUZpbGUSHy5oeXBlcmNvcmUudjEuUmVtb3ZlRmlsZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVtb3ZlRmlsZVJlc3BvbnNlEkMKBk1pcnJvchIbLmh5cGVyY29yZS52MS5NaXJyb3JSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLk1pcnJvclJlc3BvbnNlEmEKEFJlbW92ZVJlcG9zaXRvcnkSJS5oeXBlcmNvcmUudjEuUmVtb3ZlUmVwb3NpdG9yeVJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVtb3ZlUmVwb3NpdG9yeVJlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.CreateBackupRequest
@@ -196,6 +196,20 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
    * @generated from field: int64 pruned_at_ms = 3;
    */
   prunedAtMs: bigint;
+
+  /**
+   * Backups that cannot be restored, because the repository has lost some of their data. A later backup can bring that back.
+   *
+   * @generated from field: repeated hypercore.v1.Backup lost = 4;
+   */
+  lost: Backup[];
+
+  /**
+   * Belongs to one node: a mirror does not copy it. Absent if the repository has no catalog.
+   *
+   * @generated from field: hypercore.v1.Reading reading = 5;
+   */
+  reading?: Reading | undefined;
 };
 
 /**
@@ -204,6 +218,46 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
  */
 export const BackupCatalogSchema: GenMessage<BackupCatalog> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 6);
+
+/**
+ * How far a node has read a repository back, and what it has found.
+ *
+ * @generated from message hypercore.v1.Reading
+ */
+export type Reading = Message<"hypercore.v1.Reading"> & {
+  /**
+   * The part that was read last, and when; at first zero, and the time of the catalog's creation.
+   *
+   * @generated from field: uint32 read_part = 1;
+   */
+  readPart: number;
+
+  /**
+   * @generated from field: int64 read_at_ms = 2;
+   */
+  readAtMs: bigint;
+
+  /**
+   * Names of the files whose content is wrong.
+   *
+   * @generated from field: repeated string damaged = 3;
+   */
+  damaged: string[];
+
+  /**
+   * Names of the files that have had an I/O error, which may pass.
+   *
+   * @generated from field: repeated string unreadable = 4;
+   */
+  unreadable: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.Reading.
+ * Use `create(ReadingSchema)` to create a new message.
+ */
+export const ReadingSchema: GenMessage<Reading> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 7);
 
 /**
  * @generated from message hypercore.v1.Backup
@@ -255,7 +309,7 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
  * Use `create(BackupSchema)` to create a new message.
  */
 export const BackupSchema: GenMessage<Backup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 7);
+  messageDesc(file_hypercore_v1_backup, 8);
 
 /**
  * @generated from message hypercore.v1.ListCatalogsRequest
@@ -274,7 +328,7 @@ export type ListCatalogsRequest = Message<"hypercore.v1.ListCatalogsRequest"> & 
  * Use `create(ListCatalogsRequestSchema)` to create a new message.
  */
 export const ListCatalogsRequestSchema: GenMessage<ListCatalogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 8);
+  messageDesc(file_hypercore_v1_backup, 9);
 
 /**
  * @generated from message hypercore.v1.ListCatalogsResponse
@@ -298,7 +352,7 @@ export type ListCatalogsResponse = Message<"hypercore.v1.ListCatalogsResponse"> 
  * Use `create(ListCatalogsResponseSchema)` to create a new message.
  */
 export const ListCatalogsResponseSchema: GenMessage<ListCatalogsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 9);
+  messageDesc(file_hypercore_v1_backup, 10);
 
 /**
  * @generated from message hypercore.v1.ChangeCatalogRequest
@@ -329,6 +383,18 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
    * @generated from field: int64 pruned_at_ms = 4;
    */
   prunedAtMs: bigint;
+
+  /**
+   * Ids of the snapshots whose backups count as lost from now on, and of those that do not.
+   *
+   * @generated from field: repeated string lost = 5;
+   */
+  lost: string[];
+
+  /**
+   * @generated from field: repeated string healed = 6;
+   */
+  healed: string[];
 };
 
 /**
@@ -336,7 +402,7 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
  * Use `create(ChangeCatalogRequestSchema)` to create a new message.
  */
 export const ChangeCatalogRequestSchema: GenMessage<ChangeCatalogRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 10);
+  messageDesc(file_hypercore_v1_backup, 11);
 
 /**
  * @generated from message hypercore.v1.ChangeCatalogResponse
@@ -353,7 +419,48 @@ export type ChangeCatalogResponse = Message<"hypercore.v1.ChangeCatalogResponse"
  * Use `create(ChangeCatalogResponseSchema)` to create a new message.
  */
 export const ChangeCatalogResponseSchema: GenMessage<ChangeCatalogResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 11);
+  messageDesc(file_hypercore_v1_backup, 12);
+
+/**
+ * @generated from message hypercore.v1.ReadBackRequest
+ */
+export type ReadBackRequest = Message<"hypercore.v1.ReadBackRequest"> & {
+  /**
+   * @generated from field: string repository = 1;
+   */
+  repository: string;
+
+  /**
+   * Reads all files, even if none is due.
+   *
+   * @generated from field: bool is_full = 2;
+   */
+  isFull: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.ReadBackRequest.
+ * Use `create(ReadBackRequestSchema)` to create a new message.
+ */
+export const ReadBackRequestSchema: GenMessage<ReadBackRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 13);
+
+/**
+ * @generated from message hypercore.v1.ReadBackResponse
+ */
+export type ReadBackResponse = Message<"hypercore.v1.ReadBackResponse"> & {
+  /**
+   * @generated from field: hypercore.v1.BackupCatalog catalog = 1;
+   */
+  catalog?: BackupCatalog | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ReadBackResponse.
+ * Use `create(ReadBackResponseSchema)` to create a new message.
+ */
+export const ReadBackResponseSchema: GenMessage<ReadBackResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 14);
 
 /**
  * @generated from message hypercore.v1.RepositoryFile
@@ -384,7 +491,7 @@ export type RepositoryFile = Message<"hypercore.v1.RepositoryFile"> & {
  * Use `create(RepositoryFileSchema)` to create a new message.
  */
 export const RepositoryFileSchema: GenMessage<RepositoryFile> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 12);
+  messageDesc(file_hypercore_v1_backup, 15);
 
 /**
  * @generated from message hypercore.v1.ListFilesRequest
@@ -406,7 +513,7 @@ export type ListFilesRequest = Message<"hypercore.v1.ListFilesRequest"> & {
  * Use `create(ListFilesRequestSchema)` to create a new message.
  */
 export const ListFilesRequestSchema: GenMessage<ListFilesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 13);
+  messageDesc(file_hypercore_v1_backup, 16);
 
 /**
  * @generated from message hypercore.v1.ListFilesResponse
@@ -423,7 +530,7 @@ export type ListFilesResponse = Message<"hypercore.v1.ListFilesResponse"> & {
  * Use `create(ListFilesResponseSchema)` to create a new message.
  */
 export const ListFilesResponseSchema: GenMessage<ListFilesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 14);
+  messageDesc(file_hypercore_v1_backup, 17);
 
 /**
  * @generated from message hypercore.v1.ReadFileRequest
@@ -457,7 +564,7 @@ export type ReadFileRequest = Message<"hypercore.v1.ReadFileRequest"> & {
  * Use `create(ReadFileRequestSchema)` to create a new message.
  */
 export const ReadFileRequestSchema: GenMessage<ReadFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 15);
+  messageDesc(file_hypercore_v1_backup, 18);
 
 /**
  * @generated from message hypercore.v1.ReadFileResponse
@@ -474,7 +581,7 @@ export type ReadFileResponse = Message<"hypercore.v1.ReadFileResponse"> & {
  * Use `create(ReadFileResponseSchema)` to create a new message.
  */
 export const ReadFileResponseSchema: GenMessage<ReadFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 16);
+  messageDesc(file_hypercore_v1_backup, 19);
 
 /**
  * @generated from message hypercore.v1.WriteFileRequest
@@ -501,7 +608,7 @@ export type WriteFileRequest = Message<"hypercore.v1.WriteFileRequest"> & {
  * Use `create(WriteFileRequestSchema)` to create a new message.
  */
 export const WriteFileRequestSchema: GenMessage<WriteFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 17);
+  messageDesc(file_hypercore_v1_backup, 20);
 
 /**
  * @generated from message hypercore.v1.WriteFileResponse
@@ -514,7 +621,7 @@ export type WriteFileResponse = Message<"hypercore.v1.WriteFileResponse"> & {
  * Use `create(WriteFileResponseSchema)` to create a new message.
  */
 export const WriteFileResponseSchema: GenMessage<WriteFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 18);
+  messageDesc(file_hypercore_v1_backup, 21);
 
 /**
  * @generated from message hypercore.v1.RemoveFileRequest
@@ -536,7 +643,7 @@ export type RemoveFileRequest = Message<"hypercore.v1.RemoveFileRequest"> & {
  * Use `create(RemoveFileRequestSchema)` to create a new message.
  */
 export const RemoveFileRequestSchema: GenMessage<RemoveFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 19);
+  messageDesc(file_hypercore_v1_backup, 22);
 
 /**
  * @generated from message hypercore.v1.RemoveFileResponse
@@ -549,7 +656,7 @@ export type RemoveFileResponse = Message<"hypercore.v1.RemoveFileResponse"> & {
  * Use `create(RemoveFileResponseSchema)` to create a new message.
  */
 export const RemoveFileResponseSchema: GenMessage<RemoveFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 20);
+  messageDesc(file_hypercore_v1_backup, 23);
 
 /**
  * @generated from message hypercore.v1.MirrorRequest
@@ -571,7 +678,7 @@ export type MirrorRequest = Message<"hypercore.v1.MirrorRequest"> & {
  * Use `create(MirrorRequestSchema)` to create a new message.
  */
 export const MirrorRequestSchema: GenMessage<MirrorRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 21);
+  messageDesc(file_hypercore_v1_backup, 24);
 
 /**
  * @generated from message hypercore.v1.MirrorResponse
@@ -584,7 +691,7 @@ export type MirrorResponse = Message<"hypercore.v1.MirrorResponse"> & {
  * Use `create(MirrorResponseSchema)` to create a new message.
  */
 export const MirrorResponseSchema: GenMessage<MirrorResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 22);
+  messageDesc(file_hypercore_v1_backup, 25);
 
 /**
  * @generated from message hypercore.v1.RemoveRepositoryRequest
@@ -601,7 +708,7 @@ export type RemoveRepositoryRequest = Message<"hypercore.v1.RemoveRepositoryRequ
  * Use `create(RemoveRepositoryRequestSchema)` to create a new message.
  */
 export const RemoveRepositoryRequestSchema: GenMessage<RemoveRepositoryRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 23);
+  messageDesc(file_hypercore_v1_backup, 26);
 
 /**
  * @generated from message hypercore.v1.RemoveRepositoryResponse
@@ -614,7 +721,7 @@ export type RemoveRepositoryResponse = Message<"hypercore.v1.RemoveRepositoryRes
  * Use `create(RemoveRepositoryResponseSchema)` to create a new message.
  */
 export const RemoveRepositoryResponseSchema: GenMessage<RemoveRepositoryResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 24);
+  messageDesc(file_hypercore_v1_backup, 27);
 
 /**
  * Value of the sealed record backup-key/VOLUME_ID.
@@ -635,7 +742,7 @@ export type BackupKey = Message<"hypercore.v1.BackupKey"> & {
  * Use `create(BackupKeySchema)` to create a new message.
  */
 export const BackupKeySchema: GenMessage<BackupKey> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 25);
+  messageDesc(file_hypercore_v1_backup, 28);
 
 /**
  * Value of the record backup/VOLUME_ID@NODE_ID: the node stores backups of the volume.
@@ -647,6 +754,13 @@ export type BackupPlace = Message<"hypercore.v1.BackupPlace"> & {
    * @generated from field: string node_name = 1;
    */
   nodeName: string;
+
+  /**
+   * Absent if none is known.
+   *
+   * @generated from field: hypercore.v1.BackupDamage damage = 2;
+   */
+  damage?: BackupDamage | undefined;
 };
 
 /**
@@ -654,7 +768,47 @@ export type BackupPlace = Message<"hypercore.v1.BackupPlace"> & {
  * Use `create(BackupPlaceSchema)` to create a new message.
  */
 export const BackupPlaceSchema: GenMessage<BackupPlace> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 26);
+  messageDesc(file_hypercore_v1_backup, 29);
+
+/**
+ * What is wrong with the backups of a volume on one node.
+ *
+ * @generated from message hypercore.v1.BackupDamage
+ */
+export type BackupDamage = Message<"hypercore.v1.BackupDamage"> & {
+  /**
+   * Number of backups that cannot be restored.
+   *
+   * @generated from field: uint32 lost = 1;
+   */
+  lost: number;
+
+  /**
+   * @generated from field: bool is_newest_lost = 2;
+   */
+  isNewestLost: boolean;
+
+  /**
+   * Time at which that number has last grown.
+   *
+   * @generated from field: int64 found_at_ms = 3;
+   */
+  foundAtMs: bigint;
+
+  /**
+   * Why the last check or repair has failed; empty if it has not.
+   *
+   * @generated from field: string problem = 4;
+   */
+  problem: string;
+};
+
+/**
+ * Describes the message hypercore.v1.BackupDamage.
+ * Use `create(BackupDamageSchema)` to create a new message.
+ */
+export const BackupDamageSchema: GenMessage<BackupDamage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 30);
 
 /**
  * Backups of volumes, for clients. Implemented in agent/storage/backups/backup_service.ts.
@@ -722,6 +876,16 @@ export const RepositoryService: GenService<{
     methodKind: "unary";
     input: typeof ChangeCatalogRequestSchema;
     output: typeof ChangeCatalogResponseSchema;
+  },
+  /**
+   * Verifies the files that are due on the callee's disk, and notes the result in the catalog.
+   *
+   * @generated from rpc hypercore.v1.RepositoryService.ReadBack
+   */
+  readBack: {
+    methodKind: "unary";
+    input: typeof ReadBackRequestSchema;
+    output: typeof ReadBackResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.RepositoryService.ListFiles

@@ -1,0 +1,186 @@
+/**
+ * Checks and repairs a repository. No backup may write to it meanwhile. Each function can be interrupted and repeated.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { MAX_REPOSITORY_FILE_BYTES } from "../limits.ts";
+import {
+  CHUNK_BYTES,
+  type FileName,
+  type FileType,
+  type RepositoryFiles,
+  snapshotArgument,
+} from "../repository.ts";
+import { type Restic, ResticError, type ResticRun } from "../restic.ts";
+import { blobsInHeader, blobsInIndex, type MasterKey, type PackedBlob, salvagedPack } from "./packs.ts";
+
+/** Matches the errors of `restic stats` for a piece of a file, and for a folder, that the index does not list. */
+const MISSING_BLOB = /blob \S+ not found|id \S+ not found in repository/;
+
+/** A repository on one node. */
+export interface Examined extends Pick<ResticRun, "repository" | "password" | "files"> {
+  restic: Pick<Restic, "run" | "forgetAll">;
+  signal: AbortSignal;
+}
+
+/**
+ * Reports whether these snapshots exist, and all their data is in the index and in files of the right size. False proves no damage:
+ * restic fails in the same way if the network does.
+ */
+export async function passesCheck(examined: Examined, snapshots: readonly string[]): Promise<boolean> {
+  if (!(await namesOf(examined, "snapshots")).isSupersetOf(new Set(snapshots))) return false;
+  const files = without(
+    examined.files,
+    ({ type, name }) => type === "snapshots" && !snapshots.includes(name),
+  );
+  try {
+    await examined.restic.run(["check", "--no-lock", "--with-cache"], { ...examined, files });
+    return true;
+  } catch (error) {
+    if (error instanceof ResticError) return false;
+    throw error;
+  }
+}
+
+/**
+ * Fetches from a mirror of the repository the packs and `snapshots` that are missing or among the `damaged` names, as far as the mirror
+ * has them intact.
+ */
+export async function fetchIntact(
+  examined: Examined,
+  { mirror, damaged, snapshots }: {
+    mirror: RepositoryFiles;
+    damaged: readonly string[];
+    snapshots: readonly string[];
+  },
+): Promise<void> {
+  const { files, signal } = examined;
+  // Repositories that were created separately have different keys.
+  const keys = await namesOf({ files: mirror, signal }, "keys");
+  if (keys.isDisjointFrom(await namesOf(examined, "keys"))) return;
+  for (const type of ["data", "snapshots"] as const) {
+    const intact = (await namesOf(examined, type)).difference(new Set(damaged));
+    for (const name of (await namesOf({ files: mirror, signal }, type)).difference(intact)) {
+      if (type === "snapshots" && !snapshots.includes(name)) continue;
+      const content = await contentOf({ files: mirror, signal }, { type, name });
+      if (nameOf(content) === name) await store({ files, signal }, { type, content });
+    }
+  }
+}
+
+/**
+ * Removes the files with these names if they are damaged, after it has saved their intact blobs. The index then lists only what exists,
+ * so that the next backup stores the rest again.
+ */
+export async function removeDamage(examined: Examined, suspects: readonly string[]): Promise<void> {
+  const { restic, repository, files, signal } = examined;
+  // The cache may be what is damaged, or have what the repository has lost.
+  await restic.forgetAll(repository);
+  const key: MasterKey = JSON.parse((await restic.run(["cat", "--no-lock", "masterkey"], examined)).output);
+  const damaged = new Map<string, FileName>();
+  for (const type of ["data", "index", "snapshots"] as const) {
+    for (const name of (await namesOf(examined, type)).intersection(new Set(suspects))) {
+      const content = await contentOf(examined, { type, name });
+      if (nameOf(content) === name) continue;
+      damaged.set(name, { type, name });
+      if (type !== "data") continue;
+      const blobs = blobsInHeader(content, key) ?? await indexedBlobs(examined, { name, key });
+      const salvaged = salvagedPack(content, { blobs, key });
+      if (salvaged !== undefined) await store(examined, { type, content: salvaged });
+    }
+  }
+  await restic.run(["unlock"], examined);
+  // The newer name, `repair index`, needs restic 0.16.
+  await restic.run(["rebuild-index"], {
+    ...examined,
+    files: without(files, ({ name }) => damaged.has(name)),
+  });
+  for (const file of damaged.values()) await files.remove(file, signal);
+}
+
+/** Returns those of the snapshots that are missing, or need data that the index does not list. Throws if that cannot be found out. */
+export async function lostSnapshots(examined: Examined, snapshots: readonly string[]): Promise<string[]> {
+  const present = await namesOf(examined, "snapshots");
+  return [
+    ...snapshots.filter((name) => !present.has(name)),
+    ...await incomplete(examined, snapshots.filter((name) => present.has(name))),
+  ];
+}
+
+async function incomplete(examined: Examined, snapshots: readonly string[]): Promise<readonly string[]> {
+  if (snapshots.length === 0) return [];
+  try {
+    // This mode looks up each blob. `restic check` would not say which snapshots need it.
+    const args = ["stats", "--no-lock", "--json", "--mode=raw-data", ...snapshots.map(snapshotArgument)];
+    const { output } = await examined.restic.run(args, examined);
+    if (JSON.parse(output).snapshots_count === snapshots.length) return [];
+    throw new RuntimeError("failed", "Cannot check the backups: restic has skipped a snapshot");
+  } catch (error) {
+    if (!(error instanceof ResticError && MISSING_BLOB.test(error.stderr))) throw error;
+  }
+  if (snapshots.length === 1) return snapshots;
+  const half = snapshots.length >> 1;
+  return [
+    ...await incomplete(examined, snapshots.slice(0, half)),
+    ...await incomplete(examined, snapshots.slice(half)),
+  ];
+}
+
+async function indexedBlobs(
+  examined: Examined,
+  pack: { name: string; key: MasterKey },
+): Promise<PackedBlob[]> {
+  for (const name of await namesOf(examined, "index")) {
+    const blobs = blobsInIndex(await contentOf(examined, { type: "index", name }), pack);
+    if (blobs.length > 0) return blobs;
+  }
+  return [];
+}
+
+/** Returns a view of a repository that does not list some files. */
+function without(files: RepositoryFiles, isHidden: (file: FileName) => boolean): RepositoryFiles {
+  return {
+    ...files,
+    async *list(type, signal) {
+      for await (const file of files.list(type, signal)) if (!isHidden(file)) yield file;
+    },
+  };
+}
+
+type FileAccess = Pick<Examined, "files" | "signal">;
+
+async function namesOf({ files, signal }: FileAccess, type: FileType): Promise<Set<string>> {
+  return new Set(await Array.fromAsync(files.list(type, signal), ({ name }) => name));
+}
+
+async function contentOf({ files, signal }: FileAccess, file: FileName): Promise<Buffer> {
+  const chunks: Uint8Array[] = [];
+  let size = 0;
+  for await (const chunk of files.read(file, { offset: 0 }, signal)) {
+    chunks.push(chunk);
+    size += chunk.length;
+    if (size > MAX_REPOSITORY_FILE_BYTES) {
+      throw new RuntimeError("exhausted", `Cannot read "${file.type}/${file.name}": it is too large`);
+    }
+  }
+  return Buffer.concat(chunks);
+}
+
+function store({ files, signal }: FileAccess, { type, content }: { type: FileType; content: Buffer }) {
+  const chunks = [];
+  for (let at = 0; at < content.length; at += CHUNK_BYTES) {
+    chunks.push(content.subarray(at, at + CHUNK_BYTES));
+  }
+  return files.write(
+    { type, name: nameOf(content), size: content.length },
+    ReadableStream.from(chunks),
+    signal,
+  );
+}
+
+function nameOf(content: Buffer): string {
+  return createHash("sha256").update(content).digest("hex");
+}

@@ -1,0 +1,271 @@
+import { create } from "@bufbuild/protobuf";
+import { type BackupCatalog, BackupDamageSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import type { Log } from "../../../../runtime/lib/log.ts";
+import { nextTick } from "../../../../runtime/lib/ticks.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { VolumeRecords } from "../../volumes/volume_records.ts";
+import type { BackupPlace, BackupRecords } from "../backup_records.ts";
+import type { Backups } from "../backups.ts";
+import type { RepositoryNodes } from "../repository_nodes.ts";
+import { ResticError } from "../restic.ts";
+import { type Examined, fetchIntact, lostSnapshots, passesCheck, removeDamage } from "./repair.ts";
+import { READ_EVERY_MS } from "./schedule.ts";
+
+/** Interval for looking at the clock, milliseconds. */
+const POLL_MS = 5_000;
+/** Interval for asking whether a repository is due, and for repeating a failed repair, milliseconds. */
+const ROUND_MS = 3_600_000;
+/** Delay of the first round after the agent's start, milliseconds. */
+const FIRST_ROUND_MS = 300_000;
+/** Maximum length of the recorded reason of a failure, characters. */
+const MAX_PROBLEM_LENGTH = 200;
+/** Codes of errors that say nothing about a repository. */
+const PASSING: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled", "conflict"];
+
+export interface ScrubberOptions extends Pick<Examined, "restic"> {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes">;
+  backupRecords: Pick<BackupRecords, "key" | "places" | "setDamage">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+  repositoryNodes: Pick<RepositoryNodes, "readBack" | "files" | "change">;
+  backups: Pick<Backups, "betweenBackups" | "expedite">;
+  /** Milliseconds since the epoch. */
+  nowMs: () => number;
+  log: Log;
+}
+
+/** What the agent remembers about a repository on one node. */
+interface Memory {
+  /** Time of the reading after which the last check has ended, milliseconds since the epoch. */
+  checkedReadingMs?: bigint;
+  /** Time of the last reading of all files for a repair that has not ended, milliseconds since the epoch. */
+  fullReadingMs?: number;
+  /** Whether a backup since the last repair has had its chance to heal the lost ones. */
+  isSettled?: boolean;
+}
+
+/**
+ * Has the backups of this node's volumes read back, and repairs them. restic never stores data again that its index lists, so one
+ * changed byte would otherwise spoil all later backups. Those of a removed volume are scrubbed by a node that stores them.
+ */
+export class Scrubber implements AsyncDisposable {
+  readonly #options: ScrubberOptions;
+  readonly #memories = new Map<string, Memory>();
+  readonly #closing = new AbortController();
+  #polling: Promise<void> = Promise.resolve();
+
+  constructor(options: ScrubberOptions) {
+    this.#options = options;
+  }
+
+  start(): void {
+    this.#polling = this.#poll();
+  }
+
+  /** Scrubs what is due, one repository after the other. The records of their places get the results. */
+  async round(): Promise<void> {
+    const { nodeId, backupRecords, volumeRecords } = this.#options;
+    const all = backupRecords.places();
+    const known = new Set(all.map(idOf));
+    for (const id of this.#memories.keys()) if (!known.has(id)) this.#memories.delete(id);
+    for (const [volume, [first]] of Map.groupBy(all, ({ volume }) => volume)) {
+      if ((volumeRecords.get(volume)?.holder || first.nodeId) !== nodeId) continue;
+      for (const place of this.#livePlaces(volume)) {
+        await this.#scrub(place).catch((error) => this.#failed(place, error));
+      }
+    }
+  }
+
+  /** Finds out which lost backups of a volume, given by its id, a new one has healed. The caller has the volume's lock. */
+  async afterBackup(volume: string, signal: AbortSignal): Promise<void> {
+    const { backupRecords, repositoryNodes } = this.#options;
+    if (!backupRecords.places(volume).some(({ damage }) => damage?.lost)) return;
+    for (const place of this.#livePlaces(volume).filter(({ damage }) => !damage?.problem)) {
+      try {
+        const memory = this.#memoryOf(place);
+        const examined = this.#examined(place, signal);
+        let catalog = await repositoryNodes.change(place.nodeId, { repository: examined.repository }, {
+          signal,
+        });
+        if (!memory.isSettled) catalog = await this.#markLost(place, { examined, catalog });
+        memory.isSettled = true;
+        await this.#report(place, catalog);
+      } catch (error) {
+        signal.throwIfAborted();
+        await this.#failed(place, error);
+      }
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#polling;
+  }
+
+  async #poll(): Promise<void> {
+    const { nowMs, log } = this.#options;
+    const { signal } = this.#closing;
+    let lastMs = nowMs() - ROUND_MS + FIRST_ROUND_MS;
+    while (!signal.aborted) {
+      if (Math.abs(nowMs() - lastMs) >= ROUND_MS) {
+        lastMs = nowMs();
+        await this.round().catch((error) => {
+          if (!signal.aborted) log.warn("cannot scrub backups", { reason: reasonOf(error) });
+        });
+      }
+      await nextTick(POLL_MS, signal);
+    }
+  }
+
+  async #scrub(place: BackupPlace): Promise<void> {
+    const { nowMs } = this.#options;
+    const memory = this.#memoryOf(place);
+    const catalog = await this.#readBack(place, { isFull: false });
+    if (catalog.reading === undefined) return await this.#report(place, catalog);
+    const { readAtMs, readPart, damaged } = catalog.reading;
+    const isChecked = (readPart === 0 || readAtMs === memory.checkedReadingMs) && !place.damage?.problem;
+    if (damaged.length > 0 || !(isChecked || await this.#check(place))) {
+      // Damage seldom comes alone, and the new index must not drop a pack whose intact blobs were not saved.
+      if (Math.abs(nowMs() - (memory.fullReadingMs ?? 0)) >= READ_EVERY_MS) {
+        await this.#readBack(place, { isFull: true });
+        memory.fullReadingMs = nowMs();
+      }
+      await this.#repair(place);
+    }
+    memory.checkedReadingMs = readAtMs;
+    memory.fullReadingMs = undefined;
+  }
+
+  /** Looks for missing files, which no reading finds. Reports whether all is well. */
+  #check(place: BackupPlace): Promise<boolean> {
+    return this.#whileLocked(place, async ({ examined, catalog }) => {
+      const isSound = await passesCheck(examined, catalog.backups.map(({ snapshot }) => snapshot));
+      if (isSound) await this.#report(place, catalog);
+      return isSound;
+    });
+  }
+
+  #repair(place: BackupPlace): Promise<void> {
+    const { repositoryNodes, backups, log } = this.#options;
+    return this.#whileLocked(place, async ({ examined, catalog }) => {
+      const { damaged = [], unreadable = [] } = catalog.reading ?? {};
+      const snapshots = snapshotsOf(catalog);
+      for (const { nodeId } of this.#livePlaces(place.volume)) {
+        if (nodeId === place.nodeId) continue;
+        const mirror = repositoryNodes.files(nodeId, examined.repository);
+        await fetchIntact(examined, { mirror, damaged: [...damaged, ...unreadable], snapshots });
+      }
+      await removeDamage(examined, damaged);
+      const marked = await this.#markLost(place, { examined, catalog });
+      const volume = this.#nameOf(place);
+      const lost = marked.lost.length;
+      log.warn("repaired the repository of backups", {
+        volume,
+        node: place.nodeName,
+        damaged: damaged.length,
+        lost,
+      });
+      for (const each of this.#livePlaces(place.volume)) this.#memoryOf(each).isSettled = false;
+      await this.#report(place, marked);
+      if (lost > 0) backups.expedite([volume]);
+    });
+  }
+
+  async #markLost({ nodeId }: BackupPlace, { examined, catalog }: Locked): Promise<BackupCatalog> {
+    const { repository, signal } = examined;
+    const all = snapshotsOf(catalog);
+    const lost = await lostSnapshots(examined, all);
+    const healed = all.filter((snapshot) => !lost.includes(snapshot));
+    return await this.#options.repositoryNodes.change(nodeId, { repository, lost, healed }, { signal });
+  }
+
+  async #report(place: BackupPlace, { backups, lost }: BackupCatalog): Promise<void> {
+    const { backupRecords, nowMs } = this.#options;
+    await backupRecords.setDamage(place, (known) => {
+      if (lost.length === 0) return undefined;
+      return create(BackupDamageSchema, {
+        lost: lost.length,
+        isNewestLost: lost.some(({ atMs }) => backups.every((each) => each.atMs < atMs)),
+        foundAtMs: lost.length > known.lost ? BigInt(nowMs()) : known.foundAtMs,
+      });
+    });
+  }
+
+  async #failed(place: BackupPlace, error: unknown): Promise<void> {
+    const { backupRecords, log } = this.#options;
+    this.#closing.signal.throwIfAborted();
+    const reason = reasonOf(error);
+    log.warn("cannot scrub the backups of a volume", {
+      volume: this.#nameOf(place),
+      node: place.nodeName,
+      reason,
+    });
+    const cause = error instanceof ResticError ? error.cause : error;
+    if (cause instanceof RuntimeError && PASSING.includes(cause.code)) return;
+    // The end of a message has its cause.
+    await backupRecords.setDamage(
+      place,
+      (known) => ({ ...known, problem: reason.slice(-MAX_PROBLEM_LENGTH) }),
+    );
+  }
+
+  #readBack(place: BackupPlace, { isFull }: { isFull: boolean }): Promise<BackupCatalog> {
+    const { repository, signal } = this.#examined(place, this.#closing.signal);
+    return this.#options.repositoryNodes.readBack(place.nodeId, { repository, isFull, signal });
+  }
+
+  #whileLocked<T>(place: BackupPlace, work: (locked: Locked) => Promise<T>): Promise<T> {
+    const { nodeId, volumeRecords, repositoryNodes, backups } = this.#options;
+    return backups.betweenBackups(this.#nameOf(place), {
+      signal: this.#closing.signal,
+      work: async (signal) => {
+        const isHeld = (volumeRecords.get(place.volume)?.holder || nodeId) === nodeId;
+        if (!isHeld || !this.#livePlaces(place.volume).some((each) => each.nodeId === place.nodeId)) {
+          throw new RuntimeError("conflict", "Cannot scrub the backups: they or their volume have moved");
+        }
+        const examined = this.#examined(place, signal);
+        const catalog = await repositoryNodes.change(place.nodeId, { repository: examined.repository }, {
+          signal,
+        });
+        return await work({ examined, catalog });
+      },
+    });
+  }
+
+  #examined({ volume, nodeId }: BackupPlace, signal: AbortSignal): Examined {
+    const { backupRecords, repositoryNodes, restic } = this.#options;
+    const key = backupRecords.key(volume);
+    if (key === undefined) throw new RuntimeError("conflict", "Cannot scrub the backups: they were deleted");
+    return { ...key, files: repositoryNodes.files(nodeId, key.repository), restic, signal };
+  }
+
+  #livePlaces(volume: string): BackupPlace[] {
+    const { core, backupRecords } = this.#options;
+    const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+    return backupRecords.places(volume).filter(({ nodeId }) => live.has(nodeId));
+  }
+
+  #memoryOf(place: BackupPlace): Memory {
+    if (!this.#memories.has(idOf(place))) this.#memories.set(idOf(place), {});
+    return this.#memories.get(idOf(place))!;
+  }
+
+  #nameOf({ volume }: BackupPlace): string {
+    return this.#options.volumeRecords.get(volume)?.name ?? volume;
+  }
+}
+
+/** A repository to which no backup writes, and its catalog. */
+interface Locked {
+  examined: Examined;
+  catalog: BackupCatalog;
+}
+
+function idOf({ volume, nodeId }: BackupPlace): string {
+  return `${volume}@${nodeId}`;
+}
+
+function snapshotsOf({ backups, lost }: BackupCatalog): string[] {
+  return [...backups, ...lost].map(({ snapshot }) => snapshot);
+}

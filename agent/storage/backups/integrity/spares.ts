@@ -1,0 +1,48 @@
+/**
+ * Second copies of the small files without which no backup of a repository can be restored. A spare begins with the SHA-256 of its
+ * content. It is written before its original, so an intact spare is always right.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { dirname } from "node:path";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../../../../runtime/lib/files.ts";
+import { isIoError } from "./stored_files.ts";
+
+const HASH_BYTES = 32;
+
+export async function writeSpare(spare: string, content: Uint8Array): Promise<void> {
+  await write(spare, Buffer.concat([hashOf(content), content]));
+}
+
+/** Returns the content of a spare; undefined if it is missing or damaged. */
+export async function readSpare(spare: string): Promise<Buffer | undefined> {
+  const bytes = await read(spare);
+  const content = bytes?.subarray(HASH_BYTES);
+  return content && hashOf(content).equals(bytes!.subarray(0, HASH_BYTES)) ? content : undefined;
+}
+
+/** Renews a file from its spare, or the spare from the file, if one is missing or damaged. */
+export async function reconcile(original: string, spare: string): Promise<void> {
+  const right = await readSpare(spare);
+  const found = await read(original);
+  if (right !== undefined && !found?.equals(right)) await write(original, right);
+  if (right === undefined && found !== undefined) await writeSpare(spare, found);
+}
+
+async function read(path: string): Promise<Buffer | undefined> {
+  const bytes = await Deno.readFile(path).catch((error) =>
+    isIoError(error) ? undefined : ignoreMissing(error)
+  );
+  return bytes && Buffer.from(bytes);
+}
+
+async function write(path: string, bytes: Uint8Array): Promise<void> {
+  await makeDirectory(dirname(path), { mode: 0o700 });
+  await writeAtomically(path, bytes);
+}
+
+function hashOf(content: Uint8Array): Buffer {
+  return createHash("sha256").update(content).digest();
+}

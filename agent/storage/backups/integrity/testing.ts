@@ -1,0 +1,139 @@
+import { randomBytes } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
+import { BackupDamageSchema, BackupSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { silentLog } from "../../../../runtime/lib/log.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import { backUpFiles } from "../backup_pass.ts";
+import type { BackupPlace } from "../backup_records.ts";
+import type { FileName, FileType, RepositoryFiles } from "../repository.ts";
+import { mirrorRepository, RepositoryStore } from "../repository_store.ts";
+import { Restic } from "../restic.ts";
+import { READ_EVERY_MS } from "./schedule.ts";
+import { Scrubber, type ScrubberOptions } from "./scrubber.ts";
+
+const repository = "pg@0123456789abcdef";
+const KEY = { repository, password: "password" };
+const { signal } = new AbortController();
+
+/** A volume of n1 with a real repository on n2, and after {@linkcode mirror} on n3. */
+export class ScrubbedVolume implements Disposable {
+  readonly dir = Deno.makeTempDirSync({ prefix: "hc-scrub-" });
+  /** Directory of the repository on n2. */
+  readonly root = `${this.dir}/n2/${repository}`;
+  readonly places: BackupPlace[] = [{ volume: "pg", nodeId: "n2", nodeName: "n2" }];
+  /** Names of the volumes whose backups were made due. */
+  readonly expedited: string[] = [];
+  /** Can throw to fail a read over the network. */
+  onRead = (_file: FileName) => {};
+  #days = 0;
+  readonly #restic = new Restic(`${this.dir}/cache`);
+  readonly #scrubber = new Scrubber(fake<ScrubberOptions>({
+    nodeId: "n1",
+    core: { nodes: () => ["n2", "n3"].map((id) => ({ id, life: "live" })) },
+    volumeRecords: { get: () => ({ name: "pg", holder: "n1" }) },
+    backupRecords: {
+      key: () => KEY,
+      places: () => this.places,
+      setDamage(place, change) {
+        place.damage = change(place.damage ?? create(BackupDamageSchema));
+        return Promise.resolve();
+      },
+    },
+    repositoryNodes: {
+      files: (node) => this.#files(node),
+      change: (node, change) => this.#store(node).change(repository, change),
+      readBack: (node, options) =>
+        this.#store(node).readBack(repository, { ...options, nowMs: this.#nowMs() }),
+    },
+    backups: {
+      betweenBackups: <T>(_name: string, { work }: { work: (signal: AbortSignal) => Promise<T> }) =>
+        work(signal),
+      expedite: (names) => void this.expedited.push(...names),
+    },
+    restic: this.#restic,
+    nowMs: () => this.#nowMs(),
+    log: silentLog,
+  }));
+
+  /** Makes these the only files of the volume, and backs it up. Returns the id of the snapshot. */
+  async backUp(texts: Record<string, string>): Promise<string> {
+    const dir = await Deno.makeTempDir({ dir: this.dir });
+    await Deno.mkdir(`${dir}/data`);
+    for (const [name, text] of Object.entries(texts)) await Deno.writeTextFile(`${dir}/data/${name}`, text);
+    const run = { ...KEY, files: this.#files("n2") };
+    if ((await this.paths("keys")).length === 0) await this.#restic.run(["init"], run);
+    const snapshot = await backUpFiles({ ...run, volume: "pg", dir }, { restic: this.#restic, signal });
+    const added = create(BackupSchema, { snapshot, atMs: BigInt(this.#nowMs()) });
+    await this.#store("n2").change(repository, { added });
+    await this.#scrubber.afterBackup("pg", signal);
+    return snapshot;
+  }
+
+  async mirror(): Promise<void> {
+    const catalog = await this.#store("n2").catalog(repository);
+    await mirrorRepository(this.#store("n3"), { catalog, files: this.#files("n2") }, signal);
+    this.places[1] ??= { volume: "pg", nodeId: "n3", nodeName: "n3" };
+  }
+
+  /** Lets days pass, and scrubs. */
+  async scrubAfter(days: number): Promise<void> {
+    this.#days += days;
+    await this.#scrubber.round();
+  }
+
+  /** Returns the ids of the snapshots that n2 has marked as lost. */
+  async lost(): Promise<string[]> {
+    return (await this.#store("n2").catalog(repository)).lost.map(({ snapshot }) => snapshot);
+  }
+
+  /** Runs restic on the repository of n2, without a cache. Returns its output. */
+  async restic(...args: string[]): Promise<string> {
+    return (await this.#restic.run([...args, "--no-cache", "--no-lock"], {
+      ...KEY,
+      files: this.#files("n2"),
+    })).output;
+  }
+
+  /** Returns the paths of n2's files of a type, the largest first. */
+  async paths(type: FileType): Promise<string[]> {
+    const files = (await Array.fromAsync(this.#files("n2").list(type))).sort((a, b) => b.size - a.size);
+    return files.map(({ name }) =>
+      `${this.root}/${type}/${type === "data" ? `${name.slice(0, 2)}/` : ""}${name}`
+    );
+  }
+
+  [Symbol.dispose](): void {
+    Deno.removeSync(this.dir, { recursive: true });
+  }
+
+  #files(node: string): RepositoryFiles {
+    const files = this.#store(node).files(repository);
+    return {
+      ...files,
+      read: (file, range) => {
+        this.onRead(file);
+        return files.read(file, range);
+      },
+    };
+  }
+
+  #store(node: string): RepositoryStore {
+    return new RepositoryStore(`${this.dir}/${node}`, { reserve: 0 });
+  }
+
+  #nowMs(): number {
+    return Date.now() + this.#days * READ_EVERY_MS;
+  }
+}
+
+/** Returns a text that fills the middle of any pack in which it is with small files. */
+export function largeText(): string {
+  return randomBytes(10_000).toString("hex");
+}
+
+/** Changes a bit in the middle of a file. */
+export async function flipBit(path: string): Promise<void> {
+  const bytes = await Deno.readFile(path);
+  bytes[bytes.length >> 1] ^= 1;
+  await Deno.writeFile(path, bytes);
+}
