@@ -5,7 +5,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
-import { pem } from "../../cluster/peer/certificate.ts";
+import { EARLIEST_NOW_MS, NOT_BEFORE_MS, pem } from "../../cluster/peer/certificate.ts";
 import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import { API_CERT_FILE, pinOf } from "./key_pin.ts";
@@ -100,9 +100,9 @@ async function makeCertificateFile(
     makeCertificate({
       key: new Uint8Array(der),
       names,
-      // Backdated, to tolerate clients with slow clocks (clock skew).
-      notBefore: new Date(nowMs - YEAR_MS),
-      notAfter: new Date(nowMs + VALIDITY_MS),
+      // The clock of this node or of a client may be wrong by years.
+      notBefore: new Date(NOT_BEFORE_MS),
+      notAfter: new Date(Math.max(nowMs, EARLIEST_NOW_MS) + VALIDITY_MS),
     }),
   );
   await writeAtomically(path, text, { mode: 0o644 });

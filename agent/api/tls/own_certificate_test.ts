@@ -24,14 +24,19 @@ Deno.test("an API beyond loopback gets a certificate with the cluster's key", as
     await apiCertificate(config, now);
     assert.equal(await Deno.readTextFile(certFile), text, "it is used again");
 
-    const changes: Partial<typeof now>[] = [{ address: "fd00::1" }, { nowMs: Date.UTC(2036, 0, 1) }, {}];
+    const changes: Partial<typeof now>[] = [
+      { address: "fd00::1", nowMs: 0 },
+      { nowMs: Date.UTC(2036, 0, 1) },
+      {},
+    ];
     for (const change of changes) {
       const later = { ...now, ...change };
       if (Object.keys(change).length === 0) key = makeKey();
       assert.deepEqual(await apiCertificate(config, later), first);
       const certificate = new X509Certificate(await Deno.readTextFile(certFile));
       assert(certificate.checkHost("n1") && certificate.checkIP(later.address));
-      assert(Date.parse(certificate.validTo) > later.nowMs);
+      assert(Date.parse(certificate.validTo) > Math.max(later.nowMs, now.nowMs));
+      assert(Date.parse(certificate.validFrom) < now.nowMs, "the clock may be ahead");
       assert(certificate.checkPrivateKey(createPrivateKey(await Deno.readTextFile(first!.keyFile))));
     }
 

@@ -23,7 +23,7 @@ export const RENEW_WITHIN_MS = 10 * YEAR_MS;
 /** Earliest plausible time, milliseconds since the epoch. A clock that shows an earlier time is considered wrong. */
 export const EARLIEST_NOW_MS = Date.UTC(2026, 0, 1);
 /** Start of every certificate's validity, milliseconds since the epoch. */
-const NOT_BEFORE_MS = Date.UTC(2000, 0, 1);
+export const NOT_BEFORE_MS = Date.UTC(2000, 0, 1);
 /** DNS name in every certificate; no public CA issues certificates for it. */
 export const SERVER_NAME = "node.hypercore.internal";
 /** Maximum size of {@linkcode CERTIFICATE_FILE}, bytes. */

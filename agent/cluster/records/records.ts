@@ -385,8 +385,7 @@ export class RecordStore implements Records, AsyncDisposable {
       const record = {
         key,
         version,
-        // At least the time of the previous revision, even if this node's clock is behind.
-        atMs: Math.max(nowMs(), before?.atMs ?? 0),
+        atMs: nowMs(),
         isSealed: content.sealedWith !== "",
         ...content,
         ancestors: descend(before),

@@ -209,3 +209,11 @@ Deno.test("records are listed by any prefix, in the order of their keys", async 
     }
   }
 });
+
+Deno.test("a record does not inherit the time of a clock that was ahead", async () => {
+  let nowMs = 9_000;
+  const store = await memoryStore({ nowMs: () => nowMs });
+  await store.put("app/x", bytes("1"));
+  nowMs = 1_000;
+  assert.equal((await store.put("app/x", bytes("2"))).atMs, nowMs);
+});

@@ -45,7 +45,10 @@ export class Accounts {
    * Time until which a rate limit pauses all certificate orders, in milliseconds since the epoch; zero if they were never paused.
    */
   get pausedUntilMs(): number {
-    return Number(this.#options.certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
+    const { certificateRecords, nowMs } = this.#options;
+    const untilMs = Number(certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
+    // A much later time comes from a clock that was ahead.
+    return untilMs > nowMs() + 2 * MAX_PAUSE_MS ? 0 : untilMs;
   }
 
   /** Returns the account. Creates it if there is none. */

@@ -11,7 +11,7 @@ import type { Locks } from "../../cluster/state/locks.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { Accounts } from "./accounts.ts";
-import { type AcmeClient, AcmeError } from "./acme/acme_client.ts";
+import { type AcmeClient, AcmeError, MAX_RETRY_AFTER_MS } from "./acme/acme_client.ts";
 import { CertificateOrder } from "./certificate_order.ts";
 import type { CertificateRecords, StoredCertificate, StoredOrder } from "./certificate_records.ts";
 import { checkDomain, type DomainNetwork } from "./domain_check.ts";
@@ -27,6 +27,11 @@ const TAKEN_MS = 5_000;
  * the stored failures.
  */
 const UNSTORED_MS = 600_000;
+/**
+ * Retry delay if the stored one is impossible, because the clock of its node was ahead; milliseconds. Without any, nodes whose clocks
+ * still differ would take turns until the authority's rate limit.
+ */
+export const MISDATED_MS = 900_000;
 /** Timeout of an attempt to order a certificate, milliseconds. */
 const ORDER_MS = 1_800_000;
 /**
@@ -85,6 +90,8 @@ export class CertificateOrders implements Disposable {
   #siblings: ReadonlyMap<string, string> = new Map();
   /** Times at which certificate orders became due, by domain, milliseconds since the epoch. */
   readonly #dueSince = new Map<string, number>();
+  /** Impossible times of the next attempt, each with the one that applies instead, by domain. */
+  readonly #misdated = new Map<string, { storedMs: number; dueMs: number }>();
   readonly #running = new Map<string, Promise<void>>();
   readonly #stopListening: () => void;
   #timer?: ReturnType<typeof setTimeout>;
@@ -144,6 +151,7 @@ export class CertificateOrders implements Disposable {
     const secured = [...this.#siblings].filter(([, domain]) => certificateRecords.certificate(domain));
     const wanted = this.#domains.union(new Map(secured));
     for (const domain of this.#dueSince.keys()) if (!wanted.has(domain)) this.#dueSince.delete(domain);
+    for (const domain of this.#misdated.keys()) if (!wanted.has(domain)) this.#misdated.delete(domain);
     const waits = recordSync.isBehind ? [] : [...wanted].map((domain) => this.#plan(domain));
     this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
     await Promise.all(this.#running.values());
@@ -175,20 +183,24 @@ export class CertificateOrders implements Disposable {
     const now = nowMs();
     const order = certificateRecords.order(domain);
     const certificate = certificateRecords.certificate(domain);
+    const nextAttemptMs = this.#nextAttemptMs(domain, order);
     const dueMs = Math.max(
       order && isRequested(order, certificate) ? 0 : this.renewsAtMs(domain),
-      Number(order?.nextAttemptMs ?? 0),
+      nextAttemptMs,
       this.accounts.pausedUntilMs,
     );
     if (dueMs > now) {
       this.#dueSince.delete(domain);
       if (certificate && this.#rank(domain) === 0) {
         if (this.#renewals.isOutdated(certificate)) void this.#renewals.update(certificate);
-        if (order && this.#isObsolete(order, certificate)) this.#forget(domain, order);
+        if (order && nextAttemptMs + ORDER_MS < now && this.#isObsolete(order, certificate)) {
+          this.#forget(domain, order);
+        }
       }
       return dueMs - now;
     }
-    const sinceMs = this.#dueSince.get(domain) ?? now;
+    // The clock may have been set back.
+    const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_MS);
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({
       rank: this.#rank(domain),
@@ -207,12 +219,23 @@ export class CertificateOrders implements Disposable {
     return MAX_SLEEP_MS;
   }
 
+  /** Returns when a failed order is repeated. A clock that is far ahead makes each renewal due, and the authority look expired. */
+  #nextAttemptMs(domain: string, order: StoredOrder | undefined): number {
+    const nowMs = this.#options.nowMs();
+    const storedMs = Number(order?.nextAttemptMs ?? 0);
+    if (storedMs <= nowMs + MAX_RETRY_AFTER_MS + MISDATED_MS) return storedMs;
+    if (this.#misdated.get(domain)?.storedMs !== storedMs) {
+      this.#misdated.set(domain, { storedMs, dueMs: nowMs + MISDATED_MS });
+    }
+    return this.#misdated.get(domain)!.dueMs;
+  }
+
   /**
    * Reports whether a failed order is no longer needed. This happens if the certificate was renewed on the other side of a partition.
    */
   #isObsolete(order: StoredOrder, certificate: StoredCertificate): boolean {
     const nowMs = this.#options.nowMs();
-    return order.problem !== "" && Number(order.nextAttemptMs) + ORDER_MS < nowMs &&
+    return order.problem !== "" &&
       !isRequested(order, certificate) && this.#renewals.of(certificate) > nowMs;
   }
 

@@ -4,6 +4,7 @@ import {
   MAX_ORDERS,
   MINORITY_ORDER_MS,
   MINORITY_RENEWAL_MS,
+  MISDATED_MS,
   orderRank,
   RETRIES,
   TAKEOVER_MS,
@@ -227,6 +228,20 @@ Deno.test("rate limits and refusals delay the next order", async () => {
   authority.limitSeconds = 1e20;
   await lab.settle(["c.test"]);
   assert.equal(lab.nodes[0].records.order("c.test")!.nextAttemptMs, BigInt(lab.nowMs + 7 * DAY_MS));
+});
+
+Deno.test("an order that failed while the clock was ahead blocks no renewal", async () => {
+  const lab = await Lab.start(1);
+  const [{ records }] = lab.nodes;
+  await lab.settle();
+  lab.authority.limitSeconds = 60;
+  await lab.after(1_825 * DAY_MS);
+  assert.ok(records.order("a.test")!.nextAttemptMs > lab.nowMs);
+  lab.authority.limitSeconds = undefined;
+  await lab.after((61 - 1_825) * DAY_MS);
+  assert.deepEqual(lab.authority.issued, { "a.test": 1 }, "this clock could be the wrong one");
+  await lab.after(MISDATED_MS);
+  assert.deepEqual(lab.authority.issued, { "a.test": 2 });
 });
 
 Deno.test("a domain that leads elsewhere gets no order, but a note on what to change", async () => {

@@ -45,7 +45,9 @@ export class RenewalTimes {
 
   /** Reports whether the renewal window of a certificate should be requested again. */
   isOutdated(certificate: StoredCertificate): boolean {
-    return (this.#windows.get(certificate)?.askMs ?? 0) <= this.#options.nowMs();
+    const waitMs = (this.#windows.get(certificate)?.askMs ?? 0) - this.#options.nowMs();
+    // The wait is too long if the clock was set back.
+    return waitMs <= 0 || waitMs > MAX_ASK_MS;
   }
 
   /** Requests the renewal window of a certificate from the authority. Keeps the known window if that fails. Never rejects. */

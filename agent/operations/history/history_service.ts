@@ -10,7 +10,7 @@ import { type ClientApi, clientApi } from "../../rpc/access.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules, type Scope } from "../../rpc/scope.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { MAX_HISTORY_AGE_MS } from "./core/limits.ts";
+import { MAX_EVENT_LEAD_MS, MAX_HISTORY_AGE_MS } from "./core/limits.ts";
 import { isOfPredecessor } from "./core/observation.ts";
 import { clusterEvent, eventsOf, incidentsOf, withoutReason } from "./core/past_events.ts";
 import { describeAll } from "./core/sentences.ts";
@@ -66,9 +66,10 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
       }
       // The file is trimmed only when it is full.
       const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS);
+      const toMs = Number(untilMs) || Date.now() + MAX_EVENT_LEAD_MS;
       const scope = scopeOf(context);
       const visible = within(
-        await store.events((atMs) => atMs >= fromMs && (untilMs === 0n || atMs <= untilMs)),
+        await store.events((atMs) => atMs >= fromMs && atMs <= toMs),
         scope,
       );
       const found = names.length === 0 ? visible : eventsOf(visible, { names, incidents: store.incidents() });

@@ -13,7 +13,7 @@ import {
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { chooseSources, historyForPeers } from "./catch_up.ts";
-import { MAX_EVENT_FILE_BYTES, MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./core/limits.ts";
+import { MAX_EVENT_FILE_BYTES, MAX_EVENT_LEAD_MS, MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./core/limits.ts";
 import { storedEvent } from "./core/past_events.ts";
 import { keptEvents, keptIncidents } from "./core/retention.ts";
 import { historyApi, MAX_EVENT_NAMES, MAX_LISTED_EVENTS, MAX_LISTED_INCIDENTS } from "./history_service.ts";
@@ -77,8 +77,10 @@ Deno.test("thousands of sandboxes displace no application, and old entries are f
     nowMs: NOW_MS,
   });
   assert.deepEqual([kept[0], kept.at(-1)!].map((line) => JSON.parse(line).name), ["blog/web.1", "box-4999"]);
+  const old = Array.from({ length: MAX_INCIDENTS }, () => incident("a", oldMs));
+  assert.deepEqual(keptIncidents(old, NOW_MS), old, "the clock may be ahead");
   assert.deepEqual(
-    keptIncidents([incident("a", oldMs), incident("b", oldMs, 0)], NOW_MS).map(({ name }) => name),
+    keptIncidents([...old, incident("b", oldMs, 0)], NOW_MS).map(({ name }) => name),
     ["b"],
   );
 });
@@ -217,7 +219,7 @@ Deno.test("responses leave out what is too old, and the incidents of an earlier 
   assert.deepEqual(incidents.map(({ startedAtMs }) => Number(startedAtMs)), [NOW_MS]);
   await using files = await folder();
   await using store = await files.open();
-  for (const atMs of [oldMs, NOW_MS]) store.addEvent(event("a", "", atMs));
+  for (const atMs of [oldMs, NOW_MS, NOW_MS + 2 * MAX_EVENT_LEAD_MS]) store.addEvent(event("a", "", atMs));
   const stored = historyApi(store, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;
   assert.equal((await stored.listEvents(create(ListEventsRequestSchema), CONTEXT)).events?.length, 1);
 });

@@ -122,14 +122,14 @@ export class Scheduler implements Disposable {
     if (last !== undefined && this.#isLost(last) && obstacle === undefined && electors.rank(id) === 0) {
       return this.#begin(id, () => this.#settleLost(id, last));
     }
-    if (last !== undefined && last.settledMs > nowMs + MAX_CLOCK_AHEAD_MS) {
+    const settledMs = last?.settledMs ?? createdAtMs;
+    if (settledMs > nowMs + MAX_CLOCK_AHEAD_MS) {
       const sinceMs = Math.min(nowMs, this.#aheadMs.get(id) ?? nowMs);
       this.#aheadMs.set(id, sinceMs);
       const isDue = nowMs >= sinceMs + CLOCK_WAIT_MS && obstacle === undefined && electors.rank(id) === 0;
       return isDue ? this.#begin(id, () => this.#revoke(id, last)) : MAX_SLEEP_MS;
     }
     this.#aheadMs.delete(id);
-    const settledMs = last?.settledMs ?? createdAtMs;
     const decision = decideRun(times, { settledMs, nowMs, rank: () => electors.rank(id) });
     if (decision.kind === "wait") return Math.max(0, decision.untilMs - nowMs);
     if (obstacle !== undefined) {
@@ -172,13 +172,13 @@ export class Scheduler implements Disposable {
     if (problem === "") await this.#start(schedule, run);
   }
 
-  /** Revokes a decision about runs that are not due yet, if a majority agrees about the time. */
-  async #revoke(id: string, last: LastRun): Promise<void> {
+  /** Revokes a decision about runs that are not due yet, or a creation in the future, if a majority agrees about the time. */
+  async #revoke(id: string, last: LastRun | undefined): Promise<void> {
     const { schedules, electors, scheduleClock } = this.#options;
     this.#aheadMs.delete(id);
     const nowMs = scheduleClock();
     if (await electors.objection(id, nowMs) !== undefined) return;
-    const dueMs = last.problem === "" ? last.dueMs : 0;
+    const dueMs = last?.problem === "" ? last.dueMs : 0;
     await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", missed: 0, isStarting: false });
   }
 

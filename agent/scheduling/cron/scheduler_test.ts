@@ -114,3 +114,10 @@ Deno.test("runs that were decided while the clock was ahead start when they are 
     3 * HOUR_MS,
   ]);
 });
+
+Deno.test("a schedule that was created while the clock was ahead runs", async () => {
+  using test = await startScheduler();
+  await test.schedules.add({ ...test.schedules.list()[0], id: "ahead", createdAtMs: 9_000 * HOUR_MS });
+  for (const hour of [0.5, 0.5 + CLOCK_WAIT_MS / HOUR_MS, 1]) await test.checkAt(hour);
+  assert.equal(test.schedules.lastRun("ahead")?.dueMs, HOUR_MS);
+});

@@ -11,7 +11,7 @@ export const MAX_RESPONSE_BYTES = 262_144;
 /** Maximum number of unused nonces that are cached for later requests. */
 const MAX_NONCES = 16;
 /** Upper limit for `Retry-After` delays, milliseconds. The longest rate limits of Let's Encrypt last a week. */
-const MAX_RETRY_AFTER_MS = 604_800_000;
+export const MAX_RETRY_AFTER_MS = 604_800_000;
 
 export interface AcmeClientOptions {
   /** URL of the certificate authority's ACME directory. */

@@ -2,6 +2,8 @@
 
 /** Age at which events and ended incidents are forgotten, milliseconds. */
 export const MAX_HISTORY_AGE_MS = 30 * 86_400_000;
+/** Lead over the clock from which an event is not listed by default, milliseconds. That of a wrong clock would stay the newest for years. */
+export const MAX_EVENT_LEAD_MS = 86_400_000;
 /** Maximum size of the file of events, bytes. Beyond it, each application keeps its newest events up to an equal share. */
 export const MAX_EVENT_FILE_BYTES = 4 << 20;
 /** Maximum number of ended incidents, counted once for each affected service. Beyond it, they are shared in the same way. */

@@ -42,7 +42,9 @@ export function keptEvents(
 /** Returns the incidents to keep, oldest first: all that are going on, and of the others an equal share for each application. */
 export function keptIncidents(incidents: readonly StoredIncident[], nowMs: number): StoredIncident[] {
   const sorted = incidents.toSorted((a, b) => a.startedAtMs - b.startedAtMs);
-  const ended = sorted.filter((each) => each.endedAtMs > nowMs - MAX_HISTORY_AGE_MS && !isHarmless(each));
+  // Age counts only when room is needed, so that a start with a clock that is ahead deletes nothing.
+  const oldestMs = sorted.length > MAX_INCIDENTS ? Math.max(0, nowMs - MAX_HISTORY_AGE_MS) : 0;
+  const ended = sorted.filter((each) => each.endedAtMs > oldestMs && !isHarmless(each));
   // An empty line has the size 1, so this counts incidents.
   const lines = ended.map((incident) => ({
     incident,

@@ -79,7 +79,10 @@ export class AppMemory {
 
   /** Returns for how long a condition has held without interruption, milliseconds. */
   holds(condition: string, nowMs: number): number {
-    return Math.max(0, nowMs - this.first(condition, nowMs));
+    // The clock may have been set back.
+    const sinceMs = Math.min(nowMs, this.first(condition, nowMs));
+    this.#first.set(condition, sinceMs);
+    return nowMs - sinceMs;
   }
 
   /** Reports whether a condition has held for `durationMs`. If not, schedules an evaluation for the end of that period. */
@@ -94,6 +97,14 @@ export class AppMemory {
     const { id, startedAtMs, restarts, generation } = instance.workload;
     if (startedAtMs > 0n && nowMs - Number(startedAtMs) > durationMs + MAX_SKEW_MS) return true;
     return this.hasHeld(`up ${id} ${generation} ${restarts} ${startedAtMs}`, durationMs, nowMs);
+  }
+
+  /** Lets all delays of steps end soon, after the clock was set back. */
+  limitDelays(nowMs: number): void {
+    for (const step of this.#paced.keys()) this.#paced.set(step, nowMs + SLOW_START_MS);
+    for (const failure of this.#failures.values()) {
+      failure.retryMs = Math.min(failure.retryMs, nowMs + VISIBLE_MS);
+    }
   }
 
   wakeAt(ms: number): void {

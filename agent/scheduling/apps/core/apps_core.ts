@@ -111,7 +111,8 @@ export class AppsCore {
   tick(nowMs: number): AppEffect[] {
     this.#waitMs = this.#view.isCurrent ? 0 : nowMs + RETRY_MS;
     if (this.#waitMs > 0) return [];
-    if (nowMs >= this.#sweepMs || this.#sweepMs > nowMs + SWEEP_MS) this.#sweep(nowMs);
+    if (this.#sweepMs > nowMs + SWEEP_MS) this.#clockSetBack(nowMs);
+    if (nowMs >= this.#sweepMs) this.#sweep(nowMs);
     const effects: AppEffect[] = [];
     for (const [application, dueMs] of [...this.#dueMs]) {
       if (dueMs <= nowMs) effects.push(...this.#evaluate(application, nowMs));
@@ -132,6 +133,14 @@ export class AppsCore {
         this.changed(application);
       }
     }
+  }
+
+  /** Shortens the waits, which would last until the clock has reached its former time again. */
+  #clockSetBack(nowMs: number): void {
+    this.#sweepMs = 0;
+    this.#awaited.clear();
+    for (const memory of this.#memories.values()) memory.limitDelays(nowMs);
+    for (const application of [...this.#dueMs.keys()]) this.changed(application);
   }
 
   #evaluate(application: string, nowMs: number): AppEffect[] {
@@ -247,13 +256,15 @@ export class AppsCore {
     }
     const { writer, counter } = isBegun ? rollout : view.origin(application)!;
     // Another node may be rolling out a newer revision that this node has not received yet.
-    if (!isBegun && rollout && rollout.counter > counter && nowMs - rollout.atMs < ARRIVAL_MS) return false;
+    if (!isBegun && rollout && rollout.counter > counter && Math.abs(nowMs - rollout.atMs) < ARRIVAL_MS) {
+      return false;
+    }
     if (writer === this.#selfId) return true;
     if (!view.isLive(writer)) return isFirst();
     // The writer has moved on to a newer revision, whose record is late: it can wait behind large contents.
     const isOvertaken = rollout?.writer === writer && rollout.counter > counter &&
       numberOf(rollout.value.revision) > numberOf(record.revision);
-    if (isOvertaken && nowMs - rollout.atMs < UNKNOWN_MS) return false;
+    if (isOvertaken && Math.abs(nowMs - rollout.atMs) < UNKNOWN_MS) return false;
     if (isBegun) return false;
     // By the writer's clock alone, a node whose own clock is ahead would take over at once.
     if (this.#awaited.get(application)?.counter !== counter) {

@@ -31,7 +31,8 @@ export function isPullDue(
 ): boolean {
   if (known?.isDue && policy !== undefined && policy !== "never") return true;
   if (policy !== "refresh") return policy === "always";
-  return nowMs - Number(known?.pulledAtMs ?? 0) >= pullRefreshSeconds * 1000;
+  // A time in the future comes from a clock that was ahead.
+  return Math.abs(nowMs - Number(known?.pulledAtMs ?? 0)) >= pullRefreshSeconds * 1000;
 }
 
 /**

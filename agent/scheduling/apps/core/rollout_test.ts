@@ -717,3 +717,20 @@ Deno.test("rule 8: in a larger cluster a few replicas start at a time", () => {
   assert.equal(starts(SLOW_START_MS - 1).length, 0);
   assert.equal(starts(SLOW_START_MS).length, MAX_STARTS_UNDER_WAY);
 });
+
+Deno.test("a start that failed while the clock was ahead is repeated after its correction", () => {
+  const bench = new AppBench();
+  const aheadMs = 365 * 86_400_000;
+  bench.nowMs += aheadMs;
+  bench.deploy({ web: { image: "web:v1" } });
+  bench.advance(30_000);
+  bench.room = 0;
+  bench.instances.clear();
+  bench.changed();
+  bench.advance(120_000);
+  assert.equal(bench.instances.size, 0);
+  bench.room = Infinity;
+  bench.nowMs -= aheadMs;
+  bench.advance(120_000);
+  assert.equal(bench.instances.size, 1);
+});

@@ -33,7 +33,7 @@ export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): Ho
   }
   const isFirst = group.arrivedAtMs === 0;
   const arrivedAtMs = isFirst || group.isAway ? nowMs : group.arrivedAtMs;
-  const failures = isFirst || nowMs - arrivedAtMs >= DAY_MS ? 0 : group.failures;
+  const failures = isFirst || Math.abs(nowMs - arrivedAtMs) >= DAY_MS ? 0 : group.failures;
   return { ...group, isAway: false, arrivedAtMs, failures, failure: "" };
 }
 
