@@ -35,6 +35,14 @@ export interface DiskUsage {
 /** Bytes of a disk limit for each inode that it includes. */
 export const BYTES_PER_INODE = 8_192;
 
+/**
+ * The features of ext4 in our disk images, for `mke2fs -O`; `none` drops those of the machine's mke2fs.conf. They are Debian 12's, because
+ * an image can reach a node with older programs; see findings/resize2fs-breaks-orphan-file.sh.
+ */
+export const EXT4_FEATURES =
+  "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg," +
+  "sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
+
 /** Reads the level of the file system that contains a path. Blocks that are reserved for root do not count as free. */
 export async function diskLevelOf(path: string): Promise<DiskLevel> {
   const { bavail, blocks, bsize, ffree, files } = await statfs(path);

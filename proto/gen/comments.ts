@@ -1102,6 +1102,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.NodeProbe.closed_udp_ports": "Like closed_ports, for the UDP port of gossip.",
   "hypercore.v1.NodeProbe.address_clashes": "Ranges of workloads' addresses that its machine or another node uses differently.",
   "hypercore.v1.NodeProbe.refuses_copies": "Whether it cannot store a new copy of a mirrored volume.",
+  "hypercore.v1.NodeProbe.copy_defect": "What its programs lack for the copies that it has; empty if nothing.",
   "hypercore.v1.NodeProbe.empty_paths": "Those of the paths at which it has no files that it allows.",
   "hypercore.v1.NodeProbe.addresses": "IP addresses of its machine, and the one that it announces.",
   "hypercore.v1.NodeProbe.limits": "What is nearly used up on it, or in its cluster.",

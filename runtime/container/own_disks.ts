@@ -3,7 +3,7 @@ import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
-import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, formatSize } from "../disk_level.ts";
+import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, EXT4_FEATURES, formatSize } from "../disk_level.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
@@ -17,7 +17,7 @@ const TIMEOUT_MS = 5 * 60_000;
 /** Magic number by which statfs(2) identifies btrfs. */
 const BTRFS_MAGIC = 0x9123683e;
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
-const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ^resize_inode ` +
+const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES},^resize_inode ` +
   "-E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
 /**
  * With `loop`, mount(8) uses the device that the image already has, and the kernel frees the device after the last unmount. Without

@@ -44,6 +44,8 @@ export const SNAPSHOT_REASONS = {
 export interface BlockStore {
   /** Returns which program or device this node lacks to store copies, with a remedy; undefined if none. */
   lacks(): Promise<string | undefined>;
+  /** Like {@linkcode lacks}, but also returns what only catch-ups lack. That is for reports: such a node can still be a mirror. */
+  defect(): Promise<string | undefined>;
   /**
    * Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory.
    * With `skipsZeros`, written zeros take no space. That is for filling a new image: a database writes zeros in order to reserve space.

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open, statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
+import { BYTES_PER_INODE, EXT4_FEATURES, formatSize } from "../disk_level.ts";
 import { allDone, nextTurn } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
@@ -22,8 +22,8 @@ import { decodeStamp, encodeStamp, type MountIdentity, type Stamp, STAMP_BYTES }
 import type { SystemCalls } from "./system_calls.ts";
 
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
-const FORMAT =
-  `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -E lazy_itable_init=1,lazy_journal_init=1`;
+const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES} ` +
+  "-E lazy_itable_init=1,lazy_journal_init=1";
 /** Further options from {@linkcode LARGE_BYTES} on. By default the journal would take up to 1 GiB, and each 2 GiB a block to copy. */
 const LARGE_FORMAT = "-J size=64 -G 256";
 const LARGE_BYTES = 16 * 2 ** 30;

@@ -19,7 +19,9 @@ import { MirrorExport } from "./export.ts";
 import { ExportSockets } from "./export_socket.ts";
 import { HolderStack } from "./holder.ts";
 import { Hashing, Image } from "./image.ts";
+import { installedDaemon } from "./path/daemon_check.ts";
 import { missingForCopies } from "./requirements.ts";
+import { checkInterfaces } from "./resync/unstable_interfaces.ts";
 import { SystemCalls } from "./system_calls.ts";
 
 /** Default of {@linkcode CopyContext.stepMs}. */
@@ -38,6 +40,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #hashing = new Hashing();
   readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
+  /** Key of the installed daemon, once it is known to have all interfaces. */
+  #soundDaemon: string | undefined;
 
   constructor(options: BlockStoreOptions) {
     this.#options = options;
@@ -45,6 +49,16 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   lacks(): Promise<string | undefined> {
     return missingForCopies();
+  }
+
+  async defect(): Promise<string | undefined> {
+    const lack = await this.lacks();
+    if (lack !== undefined) return lack;
+    const { program, key } = await installedDaemon(this.#options);
+    if (key === this.#soundDaemon) return undefined;
+    const defect = await checkInterfaces(program);
+    if (defect === undefined) this.#soundDaemon = key;
+    return defect;
   }
 
   copy(id: string, image: string, { skipsZeros = false } = {}): BlockCopy {

@@ -497,7 +497,7 @@ export interface ProbeOptions {
   diskReserve: number;
   engine: Pick<ContainerEngine, "diskLevels">;
   images: Pick<Images, "names">;
-  copyFiles: Pick<CopyFiles, "refusal">;
+  copyFiles: Pick<CopyFiles, "refusal" | "defect">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures" | "room" | "usedMemoryMib">;
   ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
@@ -541,6 +541,7 @@ export async function probeNode(
     usedMemoryMib: manager.usedMemoryMib(),
     emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
     refusesCopies: copyRefusal !== undefined,
+    copyDefect: await options.copyFiles.defect().catch(reasonOf),
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
     closedPorts: closed.flat().filter(({ isUdp }) => !isUdp),

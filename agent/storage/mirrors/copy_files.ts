@@ -83,6 +83,11 @@ export class CopyFiles {
     return await blocks.lacks();
   }
 
+  /** Returns what this node lacks for the copies that it has, as after an upgrade of its packages; undefined if nothing. */
+  async defect(): Promise<string | undefined> {
+    return this.#files.size === 0 ? undefined : await this.#options.blocks.defect();
+  }
+
   /** Returns how many of the ports for mirrors are in use: one for each copy that is exported. */
   async portUse(): Promise<LimitUse> {
     let used = 0;

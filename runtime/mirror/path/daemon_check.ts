@@ -19,13 +19,10 @@ const TIMEOUT_MS = 30_000;
  * for each installed program. The copy must have no front end: the test takes its place, so that it is removed like one after a crash.
  */
 export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
-  const { checkedDaemons: { results, turn }, daemonProgram } = context;
-  const program = daemonProgram ?? findProgram(DAEMON_PROGRAM, helperEnvironment().PATH.split(":")) ??
-    DAEMON_PROGRAM;
+  const { results, turn } = context.checkedDaemons;
   using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
   try {
-    const { ino, ctime } = await Deno.stat(program);
-    const key = `${ino} ${ctime?.getTime()}`;
+    const { program, key } = await installedDaemon(context);
     return await turn.run(async () => {
       if (results.has(key)) return results.get(key);
       const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
@@ -37,6 +34,16 @@ export async function checkDaemon(context: CopyContext, signal: AbortSignal): Pr
     signal.throwIfAborted();
     return { reason: `its node's QEMU could not be tested for parallel writes: ${reasonOf(error)}` };
   }
+}
+
+/** Returns the path of qemu-storage-daemon, and a key that changes when it is upgraded. Throws if it is missing. */
+export async function installedDaemon(
+  { daemonProgram }: Pick<CopyContext, "daemonProgram">,
+): Promise<{ program: string; key: string }> {
+  const program = daemonProgram ?? findProgram(DAEMON_PROGRAM, helperEnvironment().PATH.split(":")) ??
+    DAEMON_PROGRAM;
+  const { ino, ctime } = await Deno.stat(program);
+  return { program, key: `${ino} ${ctime?.getTime()}` };
 }
 
 async function testParallelWrites(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {

@@ -37,6 +37,7 @@ export class MemoryBlockStore implements BlockStore {
   }
 
   lacks = () => Promise.resolve(this.lacking);
+  defect = this.lacks;
 
   copy(id: string, image: string): MemoryCopy {
     const copy = this.#copies.get(checkedId(id)) ??

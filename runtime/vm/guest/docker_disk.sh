@@ -2,6 +2,8 @@
 # docker-disk FOLDER: covers a shared folder with an ext4 file system that is stored in it, because overlayfs cannot write to virtiofs.
 # The node never mounts that file. Backups read its holes, and moves send them, so it starts small and grows.
 readonly FOLDER=$1 FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
+# All are named, because the disk can move to a node with older programs.
+readonly FEATURES=none,has_journal,ext_attr,meta_bg,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
 
 tool() {
   name=$1
@@ -20,7 +22,7 @@ size_mib() {
 create() {
   (umask 077 && : >$FILE.new)
   truncate -s "$(size_mib $FILE.new $((2 * MIN_FREE_MIB)))M" $FILE.new
-  tool mke2fs -q -F -t ext4 -T default -b 4096 -m 0 -O ^resize_inode,meta_bg -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 $FILE.new
+  tool mke2fs -q -F -t ext4 -T default -b 4096 -m 0 -O $FEATURES -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 $FILE.new
   mv $FILE.new $FILE
   sync .
 }

@@ -99,6 +99,7 @@ export class DataPath extends MemoryBlockStore {
     agent.resources.add(() => died.abort(new Error("the agent has died")));
     return {
       lacks: this.lacks,
+      defect: this.defect,
       active: () => this.active(),
       abort: (id) => this.abort(id),
       copy: (id, path) => {

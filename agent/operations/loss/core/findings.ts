@@ -338,6 +338,11 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
     const text = `its restic ${probe.oldRestic} is too old for backups`;
     found.push({ status: "warning", topic: "backup", subject, text, remedy: UPGRADE_RESTIC });
   }
+  if (probe.copyDefect !== "") {
+    const text = `its mirrored volumes are at risk: ${probe.copyDefect}`;
+    const remedy = `install the packages that ${subject} had before its last upgrade, or a later Hypercore`;
+    found.push({ status: "warning", topic: "programs", subject, text, remedy });
+  }
   for (const failure of new Set(probe.portFailures)) {
     const remedy = `the agent opens it within a minute once it is free on ${subject}`;
     found.push({

@@ -203,7 +203,7 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
   const { state, volumes: [{ register }] } = database(scene);
   assert.deepEqual(problemsOf(scene), []);
   scene.set(["n1"], { probe: { diskFreeBytes: 4n << 30n }, version: "0.9" });
-  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n } });
+  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n, copyDefect: "mke2fs is missing" } });
   // The clock of n1, which asks, is the wrong one.
   scene.set(["n2", "n3", "n4"], { probe: { clockOffsetMs: 30_000 } });
   scene.set(["n3"], {
@@ -223,6 +223,7 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
     [
       "warning unreachable n5: it is unreachable",
       "critical disk n1: 4 % of its disk is free (4096 MiB)",
+      "warning programs n2: its mirrored volumes are at risk: mke2fs is missing",
       "warning disk n2: 9 % of its disk is free (9216 MiB)",
       "warning clock n1: its clock is 30s behind the others",
       "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",

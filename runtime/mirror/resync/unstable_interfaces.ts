@@ -1,0 +1,68 @@
+import { reasonOf } from "../../lib/errors.ts";
+import { runCommand } from "../../lib/command.ts";
+
+/**
+ * What `copy_job.ts` uses although QEMU marks it as unstable, so that any release may change it without notice. Each is a command,
+ * followed by the path to one of its arguments or results.
+ */
+const UNSTABLE = [
+  "x-blockdev-change parent",
+  "x-blockdev-change child",
+  "x-blockdev-change node",
+  "x-debug-query-block-graph nodes id",
+  "x-debug-query-block-graph nodes name",
+  "x-debug-query-block-graph edges parent",
+  "x-debug-query-block-graph edges child",
+  "x-debug-query-block-graph edges name",
+  "blockdev-backup x-perf max-workers",
+  "blockdev-backup x-perf max-chunk",
+];
+const TIMEOUT_MS = 30_000;
+
+/** A command or a type; see `SchemaInfo` in QEMU's qapi/introspect.json. */
+interface SchemaEntry {
+  name: string;
+  "arg-type"?: string;
+  "ret-type"?: string;
+  "element-type"?: string;
+  members?: { name: string; type: string }[];
+}
+
+/** Returns why catch-ups would fail with this qemu-storage-daemon; undefined if its schema has all that they need. */
+export async function checkInterfaces(program: string): Promise<string | undefined> {
+  try {
+    const schema = await readSchema(program);
+    const missing = new Set(UNSTABLE.flatMap((path) => missingPart(schema, path.split(" ")) ?? []));
+    if (missing.size === 0) return undefined;
+    return `its QEMU lacks ${[...missing].join(", ")}, so mirrors cannot catch up from it`;
+  } catch (error) {
+    return `its QEMU does not tell its interfaces (${reasonOf(error)})`;
+  }
+}
+
+async function readSchema(program: string): Promise<Map<string, SchemaEntry>> {
+  const commands = ["qmp_capabilities", "query-qmp-schema", "quit"];
+  const { code, stdout, stderr } = await runCommand({
+    program,
+    args: ["--chardev", "stdio,id=qmp", "--monitor", "chardev=qmp"],
+    stdin: commands.map((execute) => `${JSON.stringify({ execute })}\n`).join(""),
+    timeoutMs: TIMEOUT_MS,
+  });
+  const entries: SchemaEntry[] | undefined = stdout.split("\n").filter((line) => line.startsWith("{"))
+    .map((line) => JSON.parse(line).return).find(Array.isArray);
+  if (entries === undefined) throw new Error(stderr.trim() || `it has ended with code ${code}`);
+  return new Map(entries.map((entry) => [entry.name, entry]));
+}
+
+/** Returns the start of a path up to the first name that the schema lacks; undefined if it has all. */
+function missingPart(schema: ReadonlyMap<string, SchemaEntry>, path: readonly string[]): string | undefined {
+  const membersOf = (type = "") => schema.get(schema.get(type)?.["element-type"] ?? type)?.members ?? [];
+  const command = schema.get(path[0]);
+  if (command === undefined) return path[0];
+  let members = [...membersOf(command["arg-type"]), ...membersOf(command["ret-type"])];
+  for (let i = 1; i < path.length; i++) {
+    const member = members.find(({ name }) => name === path[i]);
+    if (member === undefined) return path.slice(0, i + 1).join(".");
+    members = membersOf(member.type);
+  }
+}
