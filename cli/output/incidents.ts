@@ -26,13 +26,19 @@ export function incidentsText(
     : "Incidents:";
   return formatLines([
     head,
-    ...incidents.toReversed().flatMap(({ startedAtMs, endedAtMs, failure, response, impact }) => {
+    ...incidents.toReversed().flatMap(({ startedAtMs, endedAtMs, failure, response, downtimes, impact }) => {
       const [start, end] = [startedAtMs, endedAtMs].map(timeText);
       const ago = `${formatAge(nowMs - Number(startedAtMs))} ago`;
       const when = endedAtMs === 0n
         ? `since ${start} UTC (${ago}), still going on`
         : `${start} to ${end.replace(start.slice(0, "YYYY-MM-DD ".length), "")} UTC (${ago})`;
-      return [`  ${when}`, ...[failure, response, impact].map((sentence) => `    ${sentence}`)];
+      const names = downtimes.map(({ services }) => services.join(", "));
+      const width = Math.max(...names.map(({ length }) => length));
+      const rows = downtimes.map(({ text }, at) => `  ${names[at].padEnd(width)}  ${text}`);
+      return [
+        `  ${when}`,
+        ...[failure, response, ...rows, impact].filter(Boolean).map((line) => `    ${line}`),
+      ];
     }),
   ]);
 }
@@ -51,6 +57,7 @@ export function incidentJson(incident: Incident) {
     outageMs: Number(outageMs),
     failure,
     response,
+    downtimes: incident.downtimes.map(({ services, text }) => ({ services, text })),
     impact,
   };
 }

@@ -55,10 +55,13 @@ Deno.test("every node has the incidents and events, also a new one after their n
     assert.match(await cli(other, "apps", "shop"), /\nNo incidents since .* UTC\.\n$/);
     home.engine.oom(id);
     for (const node of nodes) {
-      const { failure, response, impact } = await ended(node, "shop", "out-of-memory");
+      const { failure, response, downtimes } = await ended(node, "shop", "out-of-memory");
       assert.equal(failure, `"web" ran out of memory on node ${home.name} and was killed.`);
       assert.equal(response, "The cluster restarted it.");
-      assert.match(impact, /^Nothing served "web" for about \d+ s\.$/);
+      assert.match(
+        downtimes.map(({ services, text }) => `${services} ${text}`).join(),
+        /^web down for about \d+ s$/,
+      );
     }
   });
 

@@ -128,16 +128,16 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
 
   await step(t, "a node's death is one trouble, which says what happens next", async () => {
     await dead.killMachine();
-    await page.sees(new RegExp(`${dead.name} is down: [^]*ledger/db: starting on ${heir.name}`));
+    await page.sees(new RegExp(`${dead.name} is down: [^]*ledger: db is starting on ${heir.name}`));
     await page.sees(new RegExp(`${dead.name} failed\\s+\\w+ [\\d:]+, going on for`));
     await page.sees(new RegExp(`1 of 2 copies in sync[^]*${dead.name} unreachable`));
     await page.sees(new RegExp(`${dead.name} could not be asked[^]*db.1 ${heir.name}\\s+opened the ledger`));
     await accessible(page, "an application in trouble");
-    await view(page, "Cluster", /is down: [^\n]*1 service is switching[^]*The switch needs no help/);
-    assert.doesNotMatch(await page.text(), /ledger: db is down|unreachable/);
+    await view(page, "Cluster", /is down: [^\n]*1 service is switching[^]*the switch needs no help/);
+    assert.doesNotMatch(await page.text(), /"db" is down|unreachable/);
     await n1.ok("exec", "ledger/db", "touch", "/tmp/up");
     await page.sees(
-      /the data of ledger: only one copy[^]*Incidents[^]*ledger: [^\n]*Nothing served "db" for/,
+      /ledger_data has 1 of 2 copies[^]*Incidents[^]*ledger\/db\s+down for (?!.*so far)/,
     );
     await view(page, "Events", new RegExp(`${dead.name} failed`));
     await view(
@@ -173,7 +173,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await view(
       page,
       "Cluster",
-      /notes: the last update failed[^]*missing[^]*At risk if another node[^]*Nodes\s+2/,
+      /notes: its last update failed[^]*missing[^]*At risk if another node[^]*Nodes\s+2/,
     );
   });
 
@@ -195,7 +195,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.tab.reload();
     await page.sees(/Failed update\s+\w+ [\d:]+[^]*notes: [^\n]*missing/);
     await page.sees(
-      new RegExp(`${dead.name} failed\\s+\\w+ [\\d:]+ to [^]*Nothing served "db" for [^\\n]*\\d`),
+      new RegExp(`${dead.name} failed\\s+\\w+ [\\d:]+ to [^]*db\\s+down for [^\\n]*\\d`),
     );
     await page.run(axe.source);
     await page.click("Events");
@@ -216,7 +216,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     const token = (await n1.ok("token", "create", "ann", "--role", "read")).trim();
     await logIn(page, token);
     await page.sees(
-      /is down: [^]*Nothing served "db"[^]*copies in sync[^]*takes a token with the role operate/,
+      /is down: [^]*db\s+down for[^]*copies in sync[^]*takes a token with the role operate/,
     );
     await page.click("Workloads");
     await page.sees(/printer/);
@@ -227,7 +227,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   await step(t, "a token with a scope sees the troubles and the past of its applications only", async () => {
     await logIn(page, (await n1.ok("token", "create", "ci", "--role", "operate", "--scope", "notes")).trim());
     await page.click("Cluster");
-    await page.sees(/no service waits for it[^]*notes: the last update failed[^]*Failed update[^]*notes\/db/);
+    await page.sees(/no service waits for it[^]*notes: its last update failed[^]*Failed update[^]*notes\/db/);
     assert.doesNotMatch(await page.text(), /ledger|shop|printer|Cannot (show|answer)/);
     await page.click("notes");
     await page.sees(/Failed update[^]*No copy[^]*line \d+/);

@@ -191,7 +191,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     assert.match(
       text,
       new RegExp(
-        `Node ${node}, which ran "web", stopped answering.\n +The cluster started "web" on n\\d.\n +Nothing served "web" for up to`,
+        `Node ${node}, which ran "web", stopped answering.\n +The cluster started "web" on n\\d.\n +web +down for up to`,
       ),
     );
     assert.match(events, /oom-killed {2}shop\/web\.1(.*\n)+.*revision 2 of application "shop" failed/);
@@ -217,10 +217,10 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     await using browser = await Browser.start((...command) => others[0].host.spawn(...command));
     const page = await browser.open((await others[0].ok("dashboard")).trim());
     const period = "\\s+\\w+ [\\d:]{8}[^\\n]*\\s+shop: [^\\n]*";
-    await page.sees(new RegExp(`${node} failed${period}Nothing served "web" for up to \\d`));
+    await page.sees(new RegExp(`${node} failed${period}web\\s+down for up to \\d`));
     if ((await page.text()).includes("Show earlier incidents")) await page.click("Show earlier incidents");
     await page.sees(new RegExp(`Failed update${period}rolled back to revision 1. There was no outage`));
-    await page.sees(new RegExp(`Out of memory${period}Nothing served "web" for about \\d`));
+    await page.sees(new RegExp(`Out of memory${period}web\\s+down for about \\d`));
   });
 
   await step(t, "so does the dead node after its return", async () => {
@@ -319,7 +319,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     for (const agent of agents) {
       await cluster.until(
         `${agent.name} reports the end`,
-        async () => /Nothing served "site"/.test(await agent.ok("apps", "blog")),
+        async () => /site +down for (?!.*so far)/.test(await agent.ok("apps", "blog")),
       );
       const text = await agent.ok("apps", "blog");
       assert.match(text, new RegExp(`There was no failover: ${node} came back and started "site" again.`));

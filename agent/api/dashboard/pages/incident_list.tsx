@@ -13,6 +13,8 @@ import { type Episode, episodesOf, periodOf } from "./past.ts";
 const SHOWN = 5;
 /** Number of the incidents of one episode that are shown without a click. */
 const SHOWN_AFFECTED = 3;
+/** Number of the downtimes of one episode that are shown without a click. */
+const SHOWN_ROWS = 10;
 /** Number of incidents that are fetched; the agent sends no more. */
 const LIMIT = 200;
 /** Interval at which incidents are fetched without a visible change, milliseconds. */
@@ -67,7 +69,15 @@ export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
 function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProps & { episode: Episode }) {
   const { title, startedAtMs, endedAtMs, incidents } = episode;
   const [{ kind, services }] = incidents;
-  const [count, setCount] = useState(SHOWN_AFFECTED);
+  const [isWhole, setWhole] = useState(false);
+  const rows = incidents.toSorted((a, b) => Number(b.outageMs - a.outageMs)).flatMap((incident) => {
+    const prefix = application === undefined && incident.services.length > 0
+      ? `${incident.application}/`
+      : "";
+    return incident.downtimes.flatMap(({ services, text }) =>
+      services.map((service) => ({ name: prefix + service, text }))
+    );
+  });
   // The lines that explain a failed update come at its end.
   const untilMs = (kind === "failed-update" ? endedAtMs ?? startedAtMs : startedAtMs) + LOG_AFTER_MS;
   const tone = endedAtMs === undefined
@@ -91,16 +101,32 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
           </button>
         )}
       </div>
-      {incidents.slice(0, count).map((incident) => (
+      {rows.length > 0 && (
+        <table aria-label="Downtimes">
+          <tbody>
+            {rows.slice(0, isWhole ? undefined : SHOWN_ROWS).map(({ name, text }) => (
+              <tr key={name}>
+                <th scope="row">{name}</th>
+                <td>{text}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      )}
+      {incidents.slice(0, isWhole ? undefined : SHOWN_AFFECTED).map((incident) => (
         <p key={`${incident.application} ${incident.services}`}>
           {application === undefined && <Owner cluster={cluster} incident={incident} />}
           {application === undefined && ": "}
-          {incident.failure} {incident.response} <strong>{incident.impact}</strong>
+          {incident.failure} {incident.response} {incident.impact}
         </p>
       ))}
-      {incidents.length > count && (
-        <button type="button" class="quiet" onClick={() => setCount(Infinity)}>
-          Show {incidents.length - count} more that this has affected
+      {!isWhole && (incidents.length > SHOWN_AFFECTED || rows.length > SHOWN_ROWS) && (
+        <button
+          type="button"
+          class="quiet"
+          onClick={() => setWhole(true)}
+        >
+          Show all that this has affected
         </button>
       )}
     </li>

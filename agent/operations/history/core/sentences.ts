@@ -5,7 +5,7 @@ import {
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { OOM_REASONS } from "../../../spec/resources.ts";
-import { MIN_MERGED, someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
+import { someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
 
 /** An incident for its reader. */
@@ -62,6 +62,7 @@ function describe(unordered: readonly StoredIncident[], nowMs: number): Incident
     response: isUpdate
       ? rollbackText(parts[0], isOver)
       : sentences(parts, (part, who) => responseText(part, { who, it: parts.length > 1 ? who : "It" })),
+    downtimes: downtimesOf(parts, nowMs),
     impact: impactText(parts, nowMs),
     outageMs: BigInt(Math.round(Math.max(...parts.map((part) => outageOf(part, nowMs))))),
   };
@@ -204,23 +205,31 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
       endedAtMs > 0 ? "kept" : "keep"
     } serving.`;
   }
-  const word = (part: StoredIncident, who: string) => outageText(part, { who, nowMs }) + unattendedText(part);
-  // Many services return one by one, and the longest outage says enough.
-  const text = Array.from(Map.groupBy(down, ({ downSinceMs }) => downSinceMs === 0).values(), (like) => {
-    if (new Set(like.map((part) => word(part, ""))).size < MIN_MERGED) return sentences(like, word);
-    const [longest, ...others] = like.toSorted((a, b) => outageOf(b, nowMs) - outageOf(a, nowMs));
-    return `${word(longest, names([longest]))} The outages of ${names(others)} ${
-      longest.downSinceMs === 0 ? "did not last" : "have not lasted"
-    } longer.`;
-  }).join(" ");
   const isOneSided = visibility === Visibility.MINORITY && kind === "node-down";
-  return isOneSided
-    ? `${text} That is the view of nodes without a majority; if only the network was split, the others may have served.`
-    : text;
+  return [
+    sentences(
+      down.filter(isUnchecked),
+      (_, who) => `Without a health check, the program's own start is not counted for ${who}.`,
+    ),
+    sentences(down.filter(({ unattendedMs }) => unattendedMs > 0), unattendedText),
+    isOneSided &&
+    "That is the view of nodes without a majority; if only the network was split, the others may have served.",
+  ].filter(Boolean).join(" ");
 }
 
-function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: number }): string {
-  const { kind, hasGap, hasHttp, hasHealthCheck, downSinceMs, outcome, count } = part;
+/** Returns a row for each downtime, the longest first. Services with the same one share it. */
+function downtimesOf(parts: readonly StoredIncident[], nowMs: number): Incident["downtimes"] {
+  const down = parts.filter((part) => outageOf(part, nowMs) > 0).sort((a, b) =>
+    outageOf(b, nowMs) - outageOf(a, nowMs)
+  );
+  return Array.from(
+    Map.groupBy(down, (part) => outageText(part, nowMs)),
+    ([text, same]) => ({ services: same.map(nameOf).sort(), text }),
+  );
+}
+
+function outageText(part: StoredIncident, nowMs: number): string {
+  const { kind, hasGap, hasHttp, downSinceMs, outcome, count } = part;
   const ms = outageOf(part, nowMs);
   const isOver = downSinceMs === 0;
   // A node dies between two heartbeats, and a program fails before its check says so.
@@ -229,28 +238,24 @@ function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: 
   const bound = isUpperBound ? "up to" : isLowerBound ? "at least" : "about";
   const time = `${bound} ${
     durationText(ms, bound === "at least" ? Math.floor : isUpperBound ? Math.ceil : Math.round)
-  }${count > 1 ? " in all" : ""}`;
+  }${count > 1 ? " in all" : ""}${isOver ? "" : " so far"}`;
   if (kind === "agent-stopped" && (outcome === "recovered" || !isOver)) {
-    if (!hasHttp) return `${who} may still serve, because containers outlive their agent.`;
-    return `HTTP requests to ${who} ${isOver ? "failed" : "have been failing"} for ${time}.`;
+    return hasHttp
+      ? `no answer to HTTP for ${time}`
+      : "may still serve, because containers outlive their agent";
   }
-  if (kind === "unhealthy") {
-    return isOver
-      ? `${who} had no healthy replica for ${time}.`
-      : `${who} has had no healthy replica for ${time} so far.`;
-  }
-  if (!isOver) return `Nothing has served ${who} for ${time} so far.`;
-  const isUnchecked = !hasHealthCheck && outcome !== "removed" &&
+  return `${kind === "unhealthy" ? "no healthy replica" : "down"} for ${time}`;
+}
+
+/** Reports whether an outage was taken to end with the start of a container. */
+function isUnchecked({ kind, hasHealthCheck, downSinceMs, outcome }: StoredIncident): boolean {
+  return downSinceMs === 0 && kind !== "unhealthy" && !hasHealthCheck && outcome !== "removed" &&
     (outcome !== "recovered" || kind === "failed-update");
-  return `Nothing served ${who} for ${time}${
-    isUnchecked ? ", plus the program's own start (it has no health check)" : ""
-  }.`;
 }
 
 /** The writes to a mirror show that the machine ran, but not that the program did. */
 function unattendedText({ unattendedMs }: StoredIncident): string {
-  if (unattendedMs === 0) return "";
-  return ` Not counted: ${
+  return `Not counted: ${
     durationText(unattendedMs, Math.round)
   } in which the machine ran without its agent, so that a crash would not have been seen.`;
 }
@@ -272,9 +277,13 @@ function sentences(
 
 /** Returns `"a"`, `"a" and "b"` or `"a", "b", "c" and 9 more`. */
 function names(parts: readonly StoredIncident[]): string {
-  const quoted = parts.map(({ service, name, subject }) => `"${service || name || subject}"`);
+  const quoted = parts.map((part) => `"${nameOf(part)}"`);
   if (quoted.length > MAX_NAMED) return someOf(quoted);
   return [quoted.slice(0, -1).join(", "), quoted.at(-1)].filter(Boolean).join(" and ");
+}
+
+function nameOf({ service, name, subject }: StoredIncident): string {
+  return service || name || subject;
 }
 
 /** Formats a duration in its two largest units, as `8 min 12 s`. Returns at least one second. */

@@ -72,6 +72,14 @@ export class Witness {
 /** Returns each incident as `START-END SENTENCES`, with times in seconds. */
 export function told({ incidents }: Pick<Witness, "incidents">, atSeconds = 0): string[] {
   return describeAll(incidents, atSeconds * 1000).map((
-    { startedAtMs, endedAtMs, failure, response, impact },
-  ) => `${startedAtMs / 1000n}-${endedAtMs / 1000n || ""} ${failure} ${response} ${impact}`);
+    { startedAtMs, endedAtMs, failure, response, downtimes, impact },
+  ) =>
+    [
+      `${startedAtMs / 1000n}-${endedAtMs / 1000n || ""}`,
+      failure,
+      response,
+      ...downtimes.map(({ services, text }) => `${services}: ${text}.`),
+      impact,
+    ].join(" ").trim()
+  );
 }

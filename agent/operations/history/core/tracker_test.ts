@@ -25,10 +25,10 @@ Deno.test("an out-of-memory kill is one incident, even if its cause arrives late
     .sees(12, { web: [replica({ crashes: 1, restarts: 1, health: "starting" })] });
   assert.match(
     told(witness, 13)[0],
-    /^10- .* The cluster is restarting it. Nothing has served "web" for about 3 s so far.$/,
+    /^10- .* The cluster is restarting it. web: down for about 3 s so far.$/,
   );
   assert.deepEqual(told(witness.sees(14, { web: [replica({ crashes: 1, restarts: 1 })] })), [
-    `10-14 "web" ran out of memory on node n1 and was killed. The cluster restarted it. Nothing served "web" for about 4 s.`,
+    `10-14 "web" ran out of memory on node n1 and was killed. The cluster restarted it. web: down for about 4 s.`,
   ]);
 });
 
@@ -41,7 +41,7 @@ Deno.test("a crash loop is one incident with a count, until it has paused for lo
   }
   assert.deepEqual(told(witness), [
     `60-30030 "web" crashed 500 times, the last time on node n1: exit code 1. The cluster restarted it each time. ` +
-    `Nothing served "web" for about 4 h 10 min in all.`,
+    `web: down for about 4 h 10 min in all.`,
   ]);
   assert.equal(witness.sees(30_030 + RELAPSE_MS / 1000, { web: [crashed(501)] }).incidents.length, 2);
 });
@@ -49,7 +49,7 @@ Deno.test("a crash loop is one incident with a count, until it has paused for lo
 Deno.test("a crash is noticed if only the next run is seen, and a restart on request is none", () => {
   assert.deepEqual(told(well().sees(10, { web: [replica({ restarts: 1, exitCode: 1 })] })), []);
   assert.deepEqual(told(well().sees(10, { web: [replica({ restarts: 1, crashes: 1, exitCode: 1 })] })), [
-    `10-10 "web" crashed on node n1: exit code 1. The cluster restarted it. Nothing served "web" for about 1 s.`,
+    `10-10 "web" crashed on node n1: exit code 1. The cluster restarted it. web: down for about 1 s.`,
   ]);
 });
 
@@ -79,7 +79,7 @@ Deno.test("a failing health check gives a lower bound, and never its output", ()
   assert.match(told(witness, 20)[0], /it gets requests only if no replica is healthy/);
   assert.deepEqual(told(witness.sees(100.9, { web: [replica()] })), [
     `10-100 "web" failed its health check on node n1: exit code 2. The check passed again later. ` +
-    `"web" had no healthy replica for at least 1 min 30 s.`,
+    `web: no healthy replica for at least 1 min 30 s.`,
   ]);
   assert.equal(
     withoutSecrets("it is unhealthy: GET /up?key=hunter2: status 500"),
@@ -100,13 +100,13 @@ Deno.test("the outage of a dead node begins when it was last heard", () => {
     .sees(112, { web: [replica({ node: "n2" })], db: [replica({ ...db, absence: down })] });
   assert.match(
     told(witness, 115)[0],
-    /^100- .* Nothing has served "db" for up to 15 s so far. Nothing served "web" for up to 12 s.$/,
+    /^100- .* db: down for up to 15 s so far. web: down for up to 12 s.$/,
   );
   assert.deepEqual(
     told(witness.sees(120, { web: [replica({ node: "n2" })], db: [replica({ ...db, node: "n3" })] })),
     [
       `100-120 Node n1, which ran "db" and "web", stopped answering. The cluster started "db" on n3, with the mirrored data. ` +
-      `The cluster started "web" on n2. Nothing served "db" for up to 20 s. Nothing served "web" for up to 12 s.`,
+      `The cluster started "web" on n2. db: down for up to 20 s. web: down for up to 12 s.`,
     ],
   );
 });
@@ -119,7 +119,7 @@ Deno.test("without a failover, an incident says why, and lasts until the node re
   );
   assert.match(
     told(witness.restarts().sees(580, { web: [replica({ request: volume, startedAtMs: 570_000n })] }))[0],
-    /^100-580 .* There was no failover: n1 came back and started "web" again. Nothing served "web" for up to 8 min.$/,
+    /^100-580 .* There was no failover: n1 came back and started "web" again. web: down for up to 8 min.$/,
   );
   const alone = Object.assign(well(), { visibility: Visibility.MINORITY }).sees(108, {
     web: [replica({ absence: down })],
@@ -159,7 +159,7 @@ Deno.test("the restart of an agent is an incident only for HTTP that no other re
     .sees(14, { web: [replica()], db: [replica(db)] });
   assert.deepEqual(told(witness), [
     `10-14 The agent of node n1, which ran "web", was stopped. "web" kept running there, and the agent came back. ` +
-    `HTTP requests to "web" failed for about 4 s.`,
+    `web: no answer to HTTP for about 4 s.`,
   ]);
 });
 
@@ -176,7 +176,7 @@ Deno.test("an update is an incident only if it fails, with the outage since its 
   witness.sees(25, { web: [replica()] }, failed).restarts().sees(30, { web: [replica()] }, failed);
   assert.deepEqual(told(witness), [
     `10-25 The update to revision 2 failed: it ended with exit code 3. The cluster rolled back to revision 1. ` +
-    `Nothing served "web" for about 13 s.`,
+    `web: down for about 13 s.`,
   ]);
 });
 
@@ -184,7 +184,7 @@ Deno.test("without a health check, an outage leaves out the start of the program
   const witness = well().sees(108, { web: [replica({ absence: down, health: "" })] }).sees(110, {
     web: [replica({ node: "n2", health: "" })],
   });
-  assert.match(told(witness)[0], /for up to 10 s, plus the program's own start \(it has no health check\).$/);
+  assert.match(told(witness)[0], /for up to 10 s. Without a health check, .* not counted for "web".$/);
 });
 
 Deno.test("the restart of an agent is no incident if its proxy serves on", () => {
@@ -245,7 +245,7 @@ Deno.test("after all agents were stopped, the outage counts from then, also with
   const unknown = { id: "w2", isAvailable: false };
   const witness = new Witness().sees(35, { web: [replica({ absence }), unknown] })
     .sees(35.1, { web: [replica(), unknown] });
-  assert.match(told(witness)[0], /^10-35 .* HTTP requests to "web" failed for up to 26 s.$/);
+  assert.match(told(witness)[0], /^10-35 .* web: no answer to HTTP for up to 26 s.$/);
 });
 
 Deno.test("a replica that serves after an unobserved time may not have served during it", () => {
@@ -268,7 +268,7 @@ Deno.test("an update after a failover leaves the incident of the dead node as it
 Deno.test("a stall is an incident from the last confirmed write on", () => {
   const stalled = replica({ stall: { reason: "its disk hangs", waitedMs: 12_000 } });
   assert.deepEqual(told(well().sees(112, { web: [stalled] }).sees(130, { web: [replica()] })), [
-    `100-130 "web" could not work on node n1: its disk hangs. It continued without a restart. Nothing served "web" for about 30 s.`,
+    `100-130 "web" could not work on node n1: its disk hangs. It continued without a restart. web: down for about 30 s.`,
   ]);
 });
 
@@ -286,7 +286,7 @@ Deno.test("HTTP fails from the time at which the proxy of a stopped agent ends",
     .sees(611, { web: [replica({ absence: { ...absence, workedMs: 610_000 } })] });
   assert.match(
     told(witness.sees(640, { web: [replica()] }))[0],
-    /HTTP requests to "web" failed for about 30 s/,
+    /web: no answer to HTTP for about 30 s/,
   );
 });
 
@@ -303,7 +303,7 @@ Deno.test("a stall and the absence of its node count no time twice", () => {
   assert.match(told(witness).join(), /100-120 [^,]* Then n1 became unreachable\./);
 });
 
-Deno.test("twelve services that stall for one reason are one incident of three sentences", () => {
+Deno.test("twelve services that stall for one reason are one incident with a row each", () => {
   const names = Array.from("abcdefghijkl"), witness = new Witness();
   const services = (stalled: string[]) =>
     Object.fromEntries(names.map((id) => {
@@ -312,11 +312,15 @@ Deno.test("twelve services that stall for one reason are one incident of three s
     }));
   witness.sees(1, services([])).sees(10, services(names));
   for (const at of names.keys()) witness.sees(20 + at, services(names.slice(at + 1)));
-  const [{ failure, response, impact }, ...others] = describeAll(witness.incidents, 60_000);
+  const [{ failure, response, downtimes, impact }, ...others] = describeAll(witness.incidents, 60_000);
   assert.deepEqual([failure, response, impact, others], [
     '"a", "b", "c" and 9 more could not work on node n1: a volume takes no writes: the disk hangs.',
     '"a", "b", "c" and 9 more continued without a restart.',
-    'Nothing served "l" for about 21 s. The outages of "a", "b", "c" and 8 more did not last longer.',
+    "",
     [],
   ]);
+  assert.deepEqual(
+    downtimes,
+    names.map((name, at) => ({ services: [name], text: `down for about ${10 + at} s` })).reverse(),
+  );
 });

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/history.proto.
  */
 export const file_hypercore_v1_history: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvaGlzdG9yeS5wcm90bxIMaHlwZXJjb3JlLnYxIjMKFExpc3RJbmNpZGVudHNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFbGltaXQYAiABKA0icAoVTGlzdEluY2lkZW50c1Jlc3BvbnNlEikKCWluY2lkZW50cxgBIAMoCzIWLmh5cGVyY29yZS52MS5JbmNpZGVudBIRCgl0cnVuY2F0ZWQYAiABKAgSGQoRcmVjb3JkZWRfc2luY2VfbXMYAyABKAMizgEKCEluY2lkZW50EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEgwKBGtpbmQYAyABKAkSDAoEbm9kZRgEIAEoCRIVCg1zdGFydGVkX2F0X21zGAUgASgDEhMKC2VuZGVkX2F0X21zGAYgASgDEg0KBWNvdW50GAcgASgNEg8KB2ZhaWx1cmUYCCABKAkSEAoIcmVzcG9uc2UYCSABKAkSDgoGaW1wYWN0GAogASgJEhEKCW91dGFnZV9tcxgLIAEoAyJVChFMaXN0RXZlbnRzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIQCghzaW5jZV9tcxgCIAEoAxIQCgh1bnRpbF9tcxgDIAEoAxINCgVsaW1pdBgEIAEoDSJTChJMaXN0RXZlbnRzUmVzcG9uc2USKgoGZXZlbnRzGAEgAygLMhouaHlwZXJjb3JlLnYxLkNsdXN0ZXJFdmVudBIRCgl0cnVuY2F0ZWQYAiABKAgiSQoPRmlsbEdhcHNSZXF1ZXN0Eg4KBm5vd19tcxgBIAEoARImCghjb3ZlcmFnZRgCIAMoCzIULmh5cGVyY29yZS52MS5QZXJpb2QilgEKEEZpbGxHYXBzUmVzcG9uc2USJgoIY292ZXJhZ2UYASADKAsyFC5oeXBlcmNvcmUudjEuUGVyaW9kEi8KCWluY2lkZW50cxgCIAMoCzIcLmh5cGVyY29yZS52MS5TdG9yZWRJbmNpZGVudBIpCgZldmVudHMYAyADKAsyGS5oeXBlcmNvcmUudjEuU3RvcmVkRXZlbnQiRwoGUGVyaW9kEg8KB2Zyb21fbXMYASABKAESLAoKdmlzaWJpbGl0eRgCIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5InAKC1N0b3JlZEV2ZW50Eg0KBWF0X21zGAEgASgBEgwKBG5vZGUYAiABKAkSDAoEbmFtZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBHdoYXQYBSABKAkSCgoCaWQYBiABKAkSDgoGZGV0YWlsGAcgASgJIuAECg5TdG9yZWRJbmNpZGVudBIPCgdzdWJqZWN0GAEgASgJEgwKBG5hbWUYAiABKAkSDwoHc2VydmljZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBG5vZGUYBSABKAkSFQoNc3RhcnRlZF9hdF9tcxgGIAEoARITCgtlbmRlZF9hdF9tcxgHIAEoARINCgVjb3VudBgIIAEoDRIOCgZyZWFzb24YCSABKAkSPAoIcmVwbGljYXMYCiADKAsyKi5oeXBlcmNvcmUudjEuU3RvcmVkSW5jaWRlbnQuUmVwbGljYXNFbnRyeRIRCglvdXRhZ2VfbXMYCyABKAESFQoNZG93bl9zaW5jZV9tcxgMIAEoARIPCgdvdXRjb21lGA0gASgJEhYKDm91dGNvbWVfZGV0YWlsGA4gASgJEhAKCGhhc19odHRwGA8gASgIEhgKEGhhc19oZWFsdGhfY2hlY2sYECABKAgSLAoKdmlzaWJpbGl0eRgRIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5Eg8KB2hhc19nYXAYEiABKAgSEAoIcmV2aXNpb24YEyABKA0SGAoQc2VydmluZ19yZXZpc2lvbhgUIAEoDRIWCg5pc19wYXJ0bHlfa2VwdBgoIAEoCBIWCg5hcHBsaWNhdGlvbl9pZBgVIAEoCRIXCg9pc19ub3RpY2VkX2xhdGUYFiABKAgSFQoNdW5hdHRlbmRlZF9tcxgXIAEoARovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEqTwoKVmlzaWJpbGl0eRITCg9WSVNJQklMSVRZX05PTkUQABIXChNWSVNJQklMSVRZX01JTk9SSVRZEAESEwoPVklTSUJJTElUWV9GVUxMEAIyuwEKDkhpc3RvcnlTZXJ2aWNlElgKDUxpc3RJbmNpZGVudHMSIi5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1Jlc3BvbnNlEk8KCkxpc3RFdmVudHMSHy5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1Jlc3BvbnNlMmEKEkhpc3RvcnlQZWVyU2VydmljZRJLCghGaWxsR2FwcxIdLmh5cGVyY29yZS52MS5GaWxsR2Fwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuRmlsbEdhcHNSZXNwb25zZTABYgZwcm90bzM", [file_hypercore_v1_cluster]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvaGlzdG9yeS5wcm90bxIMaHlwZXJjb3JlLnYxIjMKFExpc3RJbmNpZGVudHNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFbGltaXQYAiABKA0icAoVTGlzdEluY2lkZW50c1Jlc3BvbnNlEikKCWluY2lkZW50cxgBIAMoCzIWLmh5cGVyY29yZS52MS5JbmNpZGVudBIRCgl0cnVuY2F0ZWQYAiABKAgSGQoRcmVjb3JkZWRfc2luY2VfbXMYAyABKAMi+QEKCEluY2lkZW50EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEgwKBGtpbmQYAyABKAkSDAoEbm9kZRgEIAEoCRIVCg1zdGFydGVkX2F0X21zGAUgASgDEhMKC2VuZGVkX2F0X21zGAYgASgDEg0KBWNvdW50GAcgASgNEg8KB2ZhaWx1cmUYCCABKAkSEAoIcmVzcG9uc2UYCSABKAkSDgoGaW1wYWN0GAogASgJEhEKCW91dGFnZV9tcxgLIAEoAxIpCglkb3dudGltZXMYDCADKAsyFi5oeXBlcmNvcmUudjEuRG93bnRpbWUiKgoIRG93bnRpbWUSEAoIc2VydmljZXMYASADKAkSDAoEdGV4dBgCIAEoCSJVChFMaXN0RXZlbnRzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIQCghzaW5jZV9tcxgCIAEoAxIQCgh1bnRpbF9tcxgDIAEoAxINCgVsaW1pdBgEIAEoDSJTChJMaXN0RXZlbnRzUmVzcG9uc2USKgoGZXZlbnRzGAEgAygLMhouaHlwZXJjb3JlLnYxLkNsdXN0ZXJFdmVudBIRCgl0cnVuY2F0ZWQYAiABKAgiSQoPRmlsbEdhcHNSZXF1ZXN0Eg4KBm5vd19tcxgBIAEoARImCghjb3ZlcmFnZRgCIAMoCzIULmh5cGVyY29yZS52MS5QZXJpb2QilgEKEEZpbGxHYXBzUmVzcG9uc2USJgoIY292ZXJhZ2UYASADKAsyFC5oeXBlcmNvcmUudjEuUGVyaW9kEi8KCWluY2lkZW50cxgCIAMoCzIcLmh5cGVyY29yZS52MS5TdG9yZWRJbmNpZGVudBIpCgZldmVudHMYAyADKAsyGS5oeXBlcmNvcmUudjEuU3RvcmVkRXZlbnQiRwoGUGVyaW9kEg8KB2Zyb21fbXMYASABKAESLAoKdmlzaWJpbGl0eRgCIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5InAKC1N0b3JlZEV2ZW50Eg0KBWF0X21zGAEgASgBEgwKBG5vZGUYAiABKAkSDAoEbmFtZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBHdoYXQYBSABKAkSCgoCaWQYBiABKAkSDgoGZGV0YWlsGAcgASgJIuAECg5TdG9yZWRJbmNpZGVudBIPCgdzdWJqZWN0GAEgASgJEgwKBG5hbWUYAiABKAkSDwoHc2VydmljZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBG5vZGUYBSABKAkSFQoNc3RhcnRlZF9hdF9tcxgGIAEoARITCgtlbmRlZF9hdF9tcxgHIAEoARINCgVjb3VudBgIIAEoDRIOCgZyZWFzb24YCSABKAkSPAoIcmVwbGljYXMYCiADKAsyKi5oeXBlcmNvcmUudjEuU3RvcmVkSW5jaWRlbnQuUmVwbGljYXNFbnRyeRIRCglvdXRhZ2VfbXMYCyABKAESFQoNZG93bl9zaW5jZV9tcxgMIAEoARIPCgdvdXRjb21lGA0gASgJEhYKDm91dGNvbWVfZGV0YWlsGA4gASgJEhAKCGhhc19odHRwGA8gASgIEhgKEGhhc19oZWFsdGhfY2hlY2sYECABKAgSLAoKdmlzaWJpbGl0eRgRIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5Eg8KB2hhc19nYXAYEiABKAgSEAoIcmV2aXNpb24YEyABKA0SGAoQc2VydmluZ19yZXZpc2lvbhgUIAEoDRIWCg5pc19wYXJ0bHlfa2VwdBgoIAEoCBIWCg5hcHBsaWNhdGlvbl9pZBgVIAEoCRIXCg9pc19ub3RpY2VkX2xhdGUYFiABKAgSFQoNdW5hdHRlbmRlZF9tcxgXIAEoARovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEqTwoKVmlzaWJpbGl0eRITCg9WSVNJQklMSVRZX05PTkUQABIXChNWSVNJQklMSVRZX01JTk9SSVRZEAESEwoPVklTSUJJTElUWV9GVUxMEAIyuwEKDkhpc3RvcnlTZXJ2aWNlElgKDUxpc3RJbmNpZGVudHMSIi5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1Jlc3BvbnNlEk8KCkxpc3RFdmVudHMSHy5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1Jlc3BvbnNlMmEKEkhpc3RvcnlQZWVyU2VydmljZRJLCghGaWxsR2FwcxIdLmh5cGVyY29yZS52MS5GaWxsR2Fwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuRmlsbEdhcHNSZXNwb25zZTABYgZwcm90bzM", [file_hypercore_v1_cluster]);
 
 /**
  * @generated from message hypercore.v1.ListIncidentsRequest
@@ -75,7 +75,7 @@ export const ListIncidentsResponseSchema: GenMessage<ListIncidentsResponse> = /*
 
 /**
  * A failure that has affected an application, or a workload that belongs to none. For a reader, show the time, and then `failure`,
- * `response` and `impact`, which are whole sentences without times of day.
+ * `response`, `downtimes` and `impact`. None of them has times of day.
  *
  * @generated from message hypercore.v1.Incident
  */
@@ -144,19 +144,26 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   response: string;
 
   /**
-   * For how long nothing served: `"web" was down for up to 14 s.`, or `Other replicas kept serving.`
+   * What the downtimes leave out, or without any: `There was no outage.` Can be empty.
    *
    * @generated from field: string impact = 10;
    */
   impact: string;
 
   /**
-   * Longest total time for which one of the services had no replica that served, so far, in milliseconds. `impact` says whether
+   * Longest total time for which one of the services had no replica that served, so far, in milliseconds. `downtimes` say whether
    * that is a bound.
    *
    * @generated from field: int64 outage_ms = 11;
    */
   outageMs: bigint;
+
+  /**
+   * The longest first.
+   *
+   * @generated from field: repeated hypercore.v1.Downtime downtimes = 12;
+   */
+  downtimes: Downtime[];
 };
 
 /**
@@ -165,6 +172,34 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
  */
 export const IncidentSchema: GenMessage<Incident> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_history, 2);
+
+/**
+ * A row of an incident.
+ *
+ * @generated from message hypercore.v1.Downtime
+ */
+export type Downtime = Message<"hypercore.v1.Downtime"> & {
+  /**
+   * The services of which the text is true, or the name of a workload.
+   *
+   * @generated from field: repeated string services = 1;
+   */
+  services: string[];
+
+  /**
+   * Such as "down for up to 14 s".
+   *
+   * @generated from field: string text = 2;
+   */
+  text: string;
+};
+
+/**
+ * Describes the message hypercore.v1.Downtime.
+ * Use `create(DowntimeSchema)` to create a new message.
+ */
+export const DowntimeSchema: GenMessage<Downtime> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 3);
 
 /**
  * @generated from message hypercore.v1.ListEventsRequest
@@ -203,7 +238,7 @@ export type ListEventsRequest = Message<"hypercore.v1.ListEventsRequest"> & {
  * Use `create(ListEventsRequestSchema)` to create a new message.
  */
 export const ListEventsRequestSchema: GenMessage<ListEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 3);
+  messageDesc(file_hypercore_v1_history, 4);
 
 /**
  * @generated from message hypercore.v1.ListEventsResponse
@@ -229,7 +264,7 @@ export type ListEventsResponse = Message<"hypercore.v1.ListEventsResponse"> & {
  * Use `create(ListEventsResponseSchema)` to create a new message.
  */
 export const ListEventsResponseSchema: GenMessage<ListEventsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 4);
+  messageDesc(file_hypercore_v1_history, 5);
 
 /**
  * Times are milliseconds since the epoch on the caller's clock, also in the responses.
@@ -253,7 +288,7 @@ export type FillGapsRequest = Message<"hypercore.v1.FillGapsRequest"> & {
  * Use `create(FillGapsRequestSchema)` to create a new message.
  */
 export const FillGapsRequestSchema: GenMessage<FillGapsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 5);
+  messageDesc(file_hypercore_v1_history, 6);
 
 /**
  * @generated from message hypercore.v1.FillGapsResponse
@@ -282,7 +317,7 @@ export type FillGapsResponse = Message<"hypercore.v1.FillGapsResponse"> & {
  * Use `create(FillGapsResponseSchema)` to create a new message.
  */
 export const FillGapsResponseSchema: GenMessage<FillGapsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 6);
+  messageDesc(file_hypercore_v1_history, 7);
 
 /**
  * A period that lasts until the next one begins.
@@ -306,7 +341,7 @@ export type Period = Message<"hypercore.v1.Period"> & {
  * Use `create(PeriodSchema)` to create a new message.
  */
 export const PeriodSchema: GenMessage<Period> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 7);
+  messageDesc(file_hypercore_v1_history, 8);
 
 /**
  * A ClusterEvent as a line of history/events.jsonl.
@@ -359,7 +394,7 @@ export type StoredEvent = Message<"hypercore.v1.StoredEvent"> & {
  * Use `create(StoredEventSchema)` to create a new message.
  */
 export const StoredEventSchema: GenMessage<StoredEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 8);
+  messageDesc(file_hypercore_v1_history, 9);
 
 /**
  * What an incident has done to one service, as a line of history/incidents.jsonl. Times are milliseconds since the epoch.
@@ -527,7 +562,7 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
  * Use `create(StoredIncidentSchema)` to create a new message.
  */
 export const StoredIncidentSchema: GenMessage<StoredIncident> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_history, 9);
+  messageDesc(file_hypercore_v1_history, 10);
 
 /**
  * How well a node could observe the cluster.
