@@ -43,6 +43,29 @@ export const EXT4_FEATURES =
   "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg," +
   "sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 
+/** Minimum reserve of inodes, unless that is more than a quarter of all. Fewer are used up before a workload can be stopped. */
+const MIN_RESERVE_INODES = 32_768;
+
+export const RESOURCES = ["bytes", "inodes"] as const;
+
+/**
+ * Deletes unused images until a file system has this many bytes free besides its reserve, or none are left. Never throws, so the caller
+ * must read the level afterwards. Cheap if there is enough room.
+ */
+export type Reclaim = (disk: keyof DiskLevels, bytes: number) => Promise<void>;
+
+/** Longest wait for a {@linkcode Reclaim}, milliseconds. The deletions continue afterwards. */
+export const RECLAIM_MS = 300_000;
+
+/** Returns how much of a resource must stay free, if the node reserves the fraction `share` of its disks. */
+export function reserveOf(
+  resource: keyof DiskAmount,
+  { total, share }: { total: number; share: number },
+): number {
+  const least = resource === "inodes" && share > 0 ? Math.min(MIN_RESERVE_INODES, total / 4) : 0;
+  return Math.max(share * total, least);
+}
+
 /** Reads the level of the file system that contains a path. Blocks that are reserved for root do not count as free. */
 export async function diskLevelOf(path: string): Promise<DiskLevel> {
   const { bavail, blocks, bsize, ffree, files } = await statfs(path);

@@ -100,8 +100,6 @@ export interface ContainerEngine extends AsyncDisposable {
   diskLevels(): Promise<DiskLevels>;
   /** Returns the level of a running container's own file system; undefined without {@linkcode ContainerSpec.diskBytes}. Cheap. */
   ownDiskLevel(id: string): Promise<DiskLevel | undefined>;
-  /** Returns the free and total space of the file system with the containers' writable layers; zeros if it is not accessible. */
-  diskSpace(): Promise<{ freeBytes: number; totalBytes: number }>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
   /** Reports whether two containers run in different network namespaces. False if one has ended. */
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;

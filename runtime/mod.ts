@@ -153,7 +153,11 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   }
   stack.use(networks.watch());
   stack.use(networks.prepare({ hasUserNamespace: userNamespaces.obstacle === undefined }));
-  const ownDisks = new OwnDisks(stateDir, { reserve: options.diskReserve ?? 0, log });
+  const ownDisks = new OwnDisks(stateDir, {
+    reserve: options.diskReserve ?? 0,
+    reclaim: images.reclaim,
+    log,
+  });
   const io = stack.use(
     new ContainerIo({
       client,
@@ -226,6 +230,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
         stateDir,
         dataDir,
         diskReserve: options.diskReserve,
+        reclaim: images.reclaim,
         bootTimeoutMs: vm.bootTimeoutMs,
         calls: mountCalls,
       }),

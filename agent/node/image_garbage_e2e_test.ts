@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { builtImage } from "../storage/images/built_images.ts";
 import { KEPT_IMAGE_MS } from "../../runtime/image/records.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
@@ -28,6 +29,9 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   const [old, older, running, scheduled, app1, app2, app3, copy] = await Promise.all(names.map(pull));
   const [built1, built2, built3] = ["1", "2", "3"].map(build);
   for (const image of [built1, built2, built3]) await load(image, "docker.io/test/built:latest");
+  const [dropped, named, nameless] = ["dropped", "named", "nameless"].map(build);
+  const web = builtImage("shop", "web");
+  for (const image of [dropped, named, nameless]) await load(image, `${web}:latest`);
   const request = (imageRef: string, imageDigest = "") => ({ imageRef, imageDigest, mounts: [] });
   const revisions = [[app3, built3], [app2, built2], [app2, built2], [app1, built1]] as const;
   const used = { percent: 90 };
@@ -35,8 +39,14 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   const garbage = new ImageGarbage(fake<ImageGarbageOptions>({
     nodeName: "n1",
     images: bench.newStore(),
-    imageRecords: { sent: () => [], digests: () => new Set([build("copy:1").manifest.digest]) },
-    engine: { diskSpace: () => Promise.resolve({ freeBytes: 100 - used.percent, totalBytes: 100 }) },
+    imageRecords: { built: () => [], list: () => [{ name: copy, digest: build("copy:1").manifest.digest }] },
+    engine: {
+      diskLevels: () =>
+        Promise.resolve({
+          data: { free: { bytes: 100 - used.percent, inodes: 0 }, total: { bytes: 100, inodes: 0 } },
+        }),
+    },
+    diskReserve: 0.05,
     manager: { list: () => [{ record: { request: request("any", build("running:1").manifest.digest) } }] },
     events: { emit: (_node, event) => notes.push(event?.value) },
     imageDiskLimit: 0.85,
@@ -50,11 +60,13 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
           schedules: { list: () => [{ request: request(scheduled) }] },
           apps: {
             names: new Set(["shop"]),
+            unreadable: () => new Set(),
             summaries: () =>
               revisions.map(([app, { manifest }]) => ({
                 images: [
                   { service: "app", ...request(app) },
                   { service: "built", ...request("test/built", manifest.digest) },
+                  { service: "web", ...request(web, named.manifest.digest) },
                 ],
               })),
           },
@@ -65,11 +77,12 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
     log: silentLog,
   }));
   const present = async () => new Set((await bench.holdings()).images);
-  const all = await present();
+  const before = await present();
 
   used.percent = 85;
   await garbage.collect();
-  assert.deepEqual(await present(), all);
+  const all = await present();
+  assert.deepEqual(before.difference(all), new Set([`${web}@${dropped.manifest.digest}`, `${web}:latest`]));
   used.percent = 90;
   await garbage.collect();
   assert.deepEqual(all.difference(await present()), new Set([old, older, app1]));
@@ -79,9 +92,9 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   ]);
   const few = await pull("late:1");
   used.percent = 60;
-  await garbage.collect(40);
-  assert((await present()).has(few), "40 bytes are free");
-  await garbage.collect(41);
+  await garbage.reclaim("volumes", 35);
+  assert((await present()).has(few), "35 bytes are free besides the reserve");
+  await garbage.reclaim("volumes", 36);
   assert(!(await present()).has(few));
   const first = await bench.store.ensure("test/built", { digest: built1.manifest.digest });
   assert.equal(first.digest, built1.manifest.digest, "no registry has it, and a rollback may need it");

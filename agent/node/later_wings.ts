@@ -1,3 +1,4 @@
+import type { DiskLevels, Reclaim } from "../../runtime/disk_level.ts";
 import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -65,6 +66,10 @@ export class LaterWings {
   readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
   readonly checkPlatform = async (request: VmSpawnRequest) =>
     await this.opened.wings?.storage.platforms.check(request);
+  readonly reclaim: Reclaim = async (disk, bytes) =>
+    await this.opened.wings?.storage.garbage.reclaim(disk, bytes);
+  readonly reclaimIfLow = (levels: DiskLevels) =>
+    this.opened.wings?.storage.garbage.reclaimIfLow(levels) ?? false;
   readonly hopPort = () => this.opened.wings?.cluster.hop.port;
   readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);

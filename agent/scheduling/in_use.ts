@@ -1,3 +1,4 @@
+import { isBuilt } from "../../runtime/image/reference.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nextTurn } from "../../runtime/lib/async.ts";
 import type { AppStore } from "./apps/app_store.ts";
@@ -6,7 +7,7 @@ import { hasEnded } from "../cluster/state/core/instances.ts";
 import { imageKey, type RequiredImages } from "../storage/images/image_garbage.ts";
 import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
-import { imagesOf, senderOf } from "../spec/mounted_images.ts";
+import { imagesOf } from "../spec/mounted_images.ts";
 
 /** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */
 const KEPT_VERSIONS = 2;
@@ -20,7 +21,7 @@ interface Users {
 
 /** Returns the images that workloads, schedules and applications of the cluster need. */
 export async function requiredImages({ core, schedules, apps }: Users): Promise<RequiredImages> {
-  const current = new Set(schedules.list().map(({ request }) => imageKey(request)));
+  const current = new Set(schedules.list().flatMap(({ request }) => imagesOf(request).map(imageKey)));
   const history = new Set<string>();
   // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
   for (const { workload } of core.list()) {
@@ -38,11 +39,11 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
       versions.set(service, latest);
       if (latest.size < KEPT_VERSIONS) latest.add(image);
       history.add(image);
-      if (senderOf(template.imageRef) !== undefined) history.add(imageKey({ ...template, imageDigest: "" }));
+      if (isBuilt(template.imageRef)) history.add(imageKey({ ...template, imageDigest: "" }));
     }
     for (const image of [...versions.values()].flatMap((latest) => [...latest])) current.add(image);
   }
-  return { current, history };
+  return { current, history, unreadable: apps.unreadable() };
 }
 
 /** Returns the names of the workloads, services and schedules that use each secret. */

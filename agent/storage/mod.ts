@@ -5,6 +5,7 @@
  * After the death of a node, {@linkcode Takeovers} brings its mirrored volumes here.
  */
 
+import type { Reclaim } from "../../runtime/disk_level.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
@@ -25,7 +26,7 @@ import {
   openBackups,
   openBackupStorage,
 } from "./backups/mod.ts";
-import type { RequiredImages } from "./images/image_garbage.ts";
+import type { ImageGarbage, RequiredImages } from "./images/image_garbage.ts";
 import { ImagePlatforms } from "./images/image_platforms.ts";
 import { ImageRecords } from "./images/image_records.ts";
 import { shareImages, type ShareImagesOptions } from "./images/mod.ts";
@@ -46,7 +47,7 @@ export interface LocalStorageOptions {
   fence: Fence;
   blocks: BlockStore;
   /** The manager opens after the volumes that it mounts. */
-  later: { readonly manager: Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict"> };
+  later: { readonly manager: Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict">; reclaim: Reclaim };
 }
 
 /** What is on this node's disk. */
@@ -60,7 +61,9 @@ export async function openLocalStorage(
   { config, nodeId, log }: NodeContext,
   { fence, blocks, later }: LocalStorageOptions,
 ): Promise<LocalStorage> {
+  const { reclaim } = later;
   const volumes = openVolumes({
+    reclaim,
     config,
     nodeId,
     fence,
@@ -71,8 +74,8 @@ export async function openLocalStorage(
   });
   for (const reason of await blockCovers(config.dataDir)) log.warn("a covered folder is bare", { reason });
   await volumes.copies.findMirrored();
-  const copyFiles = await openCopyFiles(config, { blocks, volumes });
-  return { volumes, copyFiles, ...await openBackupStorage(config) };
+  const copyFiles = await openCopyFiles(config, { blocks, volumes, reclaim });
+  return { volumes, copyFiles, ...await openBackupStorage(config, reclaim) };
 }
 
 export interface StorageRecordsOptions {
@@ -145,6 +148,7 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   takeovers: Takeovers;
   groups: VolumeGroups;
   platforms: ImagePlatforms;
+  garbage: ImageGarbage;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
   /** See `Mirrors.outdatedVolumes`. */
@@ -256,6 +260,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     failedVolumes: mirrors.failedVolumes,
     outdatedVolumes: mirrors.outdatedVolumes,
     groups: mirrors.groups,
+    garbage: sharedImages.garbage,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     async prepareJoin() {
       await covers.load();

@@ -67,6 +67,11 @@ export class DiskGuard {
     return this.#reserve > 0 ? this.#now!.free - this.#reserve : Infinity;
   }
 
+  /** Whether half of the reserve is left, so that a stop can wait for the deletion of garbage. */
+  get canWait(): boolean {
+    return this.headroom > -this.#reserve / 2;
+  }
+
   /** Records the level. `workloads` has the ids of all workloads, and for each whether it can have caused a loss. */
   observe({ free, total }: Level, options: { nowMs: number; workloads: ReadonlyMap<string, boolean> }): void {
     const { nowMs, workloads } = options;

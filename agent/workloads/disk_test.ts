@@ -3,13 +3,13 @@ import { untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
-import { DISK_POLL_MS, FAST_POLL_MS, LIMITED_INTERVAL_MS } from "./disk_watch.ts";
+import { DISK_POLL_MS, type DiskWatchOptions, FAST_POLL_MS, LIMITED_INTERVAL_MS } from "./disk_watch.ts";
 import { request, settle, startManager } from "./testing.ts";
 
 const MIB = 1 << 20;
 
 /** Starts a manager whose disk is watched. `ballast.isReleased` tells whether room was made for workloads. */
-async function startWatch(engine = new MemoryEngine(), started?: Promise<void>) {
+async function startWatch(engine = new MemoryEngine(), options: Partial<DiskWatchOptions> = {}) {
   const ballast = {
     isReleased: false,
     isFull: () => Promise.resolve(false),
@@ -23,7 +23,7 @@ async function startWatch(engine = new MemoryEngine(), started?: Promise<void>) 
   const { manager, clock } = await startManager({ engine, ballast });
   const stack = new AsyncDisposableStack();
   stack.use(manager);
-  stack.use(manager.watchDisk({ reserve: 0.05, started }));
+  stack.use(manager.watchDisk({ reserve: 0.05, ...options }));
   /** Lets the watch poll after this time, and handle the measurements that it starts. */
   const poll = async (afterMs = DISK_POLL_MS) => {
     for (const ms of [afterMs, FAST_POLL_MS]) {
@@ -36,7 +36,7 @@ async function startWatch(engine = new MemoryEngine(), started?: Promise<void>) 
 }
 
 Deno.test("while the node starts, workloads are measured only after a loss of space", async () => {
-  await using watch = await startWatch(undefined, new Promise(() => {}));
+  await using watch = await startWatch(undefined, { started: new Promise(() => {}) });
   const { manager, engine, poll } = watch;
   const hog = await manager.spawn(request());
   const diskUsage = engine.diskUsage.bind(engine);
@@ -65,6 +65,18 @@ Deno.test("a workload that takes the reserve is killed, and ballast is released"
     assert.deepEqual([neighbor.phase, hog.phase], ["running", "failed"]);
     assert.match(hog.reason, resource === "bytes" ? /filling the disk/ : /using up the inodes/);
     assert.equal(ballast.isReleased, resource === "bytes");
+  }
+});
+
+Deno.test("while garbage is being deleted, a workload may take half of the reserve", async () => {
+  await using watch = await startWatch(undefined, { reclaimIfLow: () => true });
+  const { manager, engine, poll } = watch;
+  const hog = await manager.spawn(request());
+  await poll();
+  for (const [share, phase] of [[0.97, "running"], [0.98, "failed"]] as const) {
+    engine.diskUsages.set(hog.id, { layer: { bytes: share * engine.diskTotal.bytes, inodes: 1 } });
+    await poll();
+    assert.equal(hog.phase, phase);
   }
 });
 

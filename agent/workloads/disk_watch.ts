@@ -5,6 +5,8 @@ import {
   type DiskLevels,
   type DiskUsage,
   formatSize,
+  reserveOf,
+  RESOURCES,
   sumOf,
 } from "../../runtime/disk_level.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
@@ -33,17 +35,16 @@ const CONCURRENT_MEASUREMENTS = 8;
 const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */
 const NEAR_LIMIT = 0.9;
-/** Minimum reserve of inodes, unless that is more than a quarter of all. Fewer are used up before a workload can be stopped. */
-const MIN_RESERVE_INODES = 32_768;
 
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
-const RESOURCES = ["bytes", "inodes"] as const;
 
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
   /** Routine measurements wait for this, so that they do not delay the node's start. Those after a loss of space do not. */
   started?: Promise<void>;
+  /** Gets each reading after the start. Returns whether garbage is being deleted to make room. */
+  reclaimIfLow?: (levels: DiskLevels) => boolean;
 }
 
 /** The guard of one resource of one file system. */
@@ -150,7 +151,8 @@ export class DiskWatch implements AsyncDisposable {
       if (isActive && this.#isDue(id, longCount)) this.#measure(id);
       else this.#cancelIfEnded(id);
     }
-    for (const each of watched) this.#stopFilling(each);
+    const isReclaiming = this.#hasStarted && this.#options.reclaimIfLow?.(levels);
+    for (const each of watched) if (!isReclaiming || !each.guard.canWait) this.#stopFilling(each);
     for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
     await this.#warn();
   }
@@ -325,14 +327,16 @@ export class DiskWatch implements AsyncDisposable {
   }
 }
 
-function watchedOf(levels: DiskLevels, reserve: number): Watched[] {
-  const reserves = {
-    bytes: (total: number) => reserve * total,
-    inodes: (total: number) => reserve && Math.max(reserve * total, Math.min(MIN_RESERVE_INODES, total / 4)),
-  };
+function watchedOf(levels: DiskLevels, share: number): Watched[] {
   return (["data", "layers", "volumes"] as const).filter((disk) => levels[disk] !== undefined).flatMap((
     disk,
-  ) => RESOURCES.map((resource) => ({ disk, resource, guard: new DiskGuard(reserves[resource]) })));
+  ) =>
+    RESOURCES.map((resource) => ({
+      disk,
+      resource,
+      guard: new DiskGuard((total) => reserveOf(resource, { total, share })),
+    }))
+  );
 }
 
 /** Returns the part of a workload's usage that is on one of the node's file systems. */

@@ -5,6 +5,7 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import type { DiskWatchOptions } from "./disk_watch.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
@@ -135,7 +136,7 @@ export interface AdoptOptions {
   manager: WorkloadManager;
   networks: Pick<ContainerNetworks, "guardConnections">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "start">;
-  later: { started: Promise<void> };
+  later: Pick<DiskWatchOptions, "started" | "reclaimIfLow">;
   signal: AbortSignal;
 }
 
@@ -148,7 +149,8 @@ export async function adoptWorkloads({ config, stack }: NodeContext, options: Ad
     share: config.connectionShare,
     onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
   }));
-  stack.use(manager.watchDisk({ reserve: config.diskReserve, started: options.later.started }));
+  const { started, reclaimIfLow } = options.later;
+  stack.use(manager.watchDisk({ reserve: config.diskReserve, started, reclaimIfLow }));
 }
 
 /** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */

@@ -1223,6 +1223,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.IdleTimesResponse.idle_ms": "Time since the latest write to each copy; infinity if it is not exported.",
   "hypercore.v1.RelieveRequest.holder": "Id of the node.",
   "hypercore.v1.ProbeCopyRequest.copy_id": "Asks only for the room of this existing copy.",
+  "hypercore.v1.ProbeCopyRequest.reclaims": "Whether the callee first deletes unused images until the copy can take needed_bytes. That can take minutes.",
   "hypercore.v1.ProbeCopyResponse.refusal": "Why the callee cannot store a copy; empty if it can.",
   "hypercore.v1.ProbeCopyResponse.room_bytes": "Space that the copy can take without the disk's reserve, including what it has; can be negative.",
   "hypercore.v1.ProbeCopyResponse.taken_bytes": "Space that the copy has.",

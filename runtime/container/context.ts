@@ -1,3 +1,4 @@
+import type { Reclaim } from "../disk_level.ts";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RuntimeCatalog } from "../catalog/mod.ts";
@@ -87,6 +88,7 @@ export type Operation = "create" | "restart" | "remove";
 
 /** An image store. */
 export interface Images {
+  readonly reclaim?: Reclaim;
   /** Returns an unpacked image, pulling it if necessary. */
   ensure(reference: string, options: EnsureOptions): Promise<UnpackedImage>;
 }

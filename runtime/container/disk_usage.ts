@@ -79,22 +79,12 @@ async function layerUsage(context: UsageContext, id: string, signal?: AbortSigna
 export class NodeDisks {
   readonly #context: Pick<EngineContext, "client" | "snapshotter">;
   readonly #dataDir: string;
-  /** Directory of the snapshotter, once known; empty if it is not accessible, such as when containerd runs in a container. */
-  #layersDir?: string;
   /** Directories that are on another file system than the data directory, once known. */
   #apart?: [name: string, path: string][];
 
   constructor(context: Pick<EngineContext, "client" | "snapshotter">, dataDir: string) {
     this.#context = context;
     this.#dataDir = dataDir;
-  }
-
-  /** Returns the free and total space of the file system with the writable layers; zeros if it is not accessible. */
-  async space(): Promise<{ freeBytes: number; totalBytes: number }> {
-    const path = await this.#findLayers();
-    if (path === "") return { freeBytes: 0, totalBytes: 0 };
-    const { free, total } = await diskLevelOf(path);
-    return { freeBytes: free.bytes, totalBytes: total.bytes };
   }
 
   async levels(): Promise<DiskLevels> {
@@ -113,13 +103,12 @@ export class NodeDisks {
     return dirs.filter((_, index) => (stats[index]?.dev ?? dev) !== dev);
   }
 
+  /** Returns the directory of the snapshotter. It is not accessible if containerd runs in a container. */
   async #findLayers(): Promise<string> {
-    if (this.#layersDir !== undefined) return this.#layersDir;
     const { client, snapshotter } = this.#context;
     const filters = [`type==io.containerd.snapshotter.v1,id==${snapshotter}`];
     const { plugins } = await client.introspection.plugins({ filters });
-    const path = plugins[0]?.exports.root ?? "";
-    return this.#layersDir = await statIfThere(path) === undefined ? "" : path;
+    return plugins[0]?.exports.root ?? "";
   }
 }
 

@@ -312,10 +312,6 @@ export class ContainerdEngine implements ContainerEngine {
     return await this.#context.ownDisks.level(id);
   }
 
-  diskSpace(): Promise<{ freeBytes: number; totalBytes: number }> {
-    return this.#disk.space();
-  }
-
   setLabels(id: string, labels: Record<string, string>): Promise<void> {
     return this.#change("label", id, {
       work: async (signal) => {

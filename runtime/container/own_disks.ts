@@ -3,7 +3,14 @@ import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
-import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, EXT4_FEATURES, formatSize } from "../disk_level.ts";
+import {
+  BYTES_PER_INODE,
+  type DiskLevel,
+  diskLevelOf,
+  EXT4_FEATURES,
+  formatSize,
+  type Reclaim,
+} from "../disk_level.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
@@ -43,14 +50,16 @@ export interface OwnDisk {
 export class OwnDisks {
   readonly #dir: string;
   readonly #reserve: number;
+  readonly #reclaim: Reclaim | undefined;
   readonly #log: Log;
   /** Keeps two creations from counting on the same free space. */
   readonly #creating = new Mutex();
 
   /** `reserve` is the fraction of the node's disk that a new file system must leave free. */
-  constructor(stateDir: string, { reserve, log }: { reserve: number; log: Log }) {
+  constructor(stateDir: string, { reserve, reclaim, log }: { reserve: number; reclaim?: Reclaim; log: Log }) {
     this.#dir = `${stateDir}/disks`;
     this.#reserve = reserve;
+    this.#reclaim = reclaim;
     this.#log = log;
   }
 
@@ -154,6 +163,7 @@ export class OwnDisks {
   async #create(dir: string, bytes: number): Promise<void> {
     const draft = `${dir}/${DISK_IMAGE}.new`;
     await removeIfThere(draft);
+    await this.#reclaim?.("layers", bytes);
     const { free, total } = await diskLevelOf(dir);
     const roomBytes = Math.max(0, free.bytes - this.#reserve * total.bytes);
     if (bytes > roomBytes) {

@@ -1,6 +1,6 @@
-import { readdir, statfs } from "node:fs/promises";
+import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
-import { formatSize } from "../disk_level.ts";
+import { diskLevelOf, formatSize } from "../disk_level.ts";
 import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll, syncFileSystem } from "../lib/files.ts";
@@ -64,17 +64,22 @@ export class PlainCopy implements Disposable {
     return copy;
   }
 
-  /** Throws `exhausted` unless the disks have room for all these copies. */
-  static async requireRoom(copies: readonly PlainCopy[], signal: AbortSignal): Promise<void> {
+  /** Throws `exhausted` unless the disks have room for all these copies. Before that, it calls `reclaim` with the bytes that one needs. */
+  static async requireRoom(
+    copies: readonly PlainCopy[],
+    { reclaim, signal }: { reclaim: (bytes: number) => Promise<void>; signal: AbortSignal },
+  ): Promise<void> {
     const needs = new Map<number, number>();
     for (const copy of copies) {
       const { path } = copy.#draft;
-      const [{ dev }, { bavail, bsize }] = await Promise.all([Deno.stat(path), statfs(path)]);
+      const { dev } = await Deno.stat(path);
       const neededBytes = (needs.get(dev) ?? 0) + await copy.#missingBytes(signal) * (1 + MARGIN);
       needs.set(dev, neededBytes);
-      if (neededBytes <= bavail * bsize) continue;
+      if (neededBytes > (await diskLevelOf(path)).free.bytes) await reclaim(neededBytes);
+      const { free } = await diskLevelOf(path);
+      if (neededBytes <= free.bytes) continue;
       const reason = `${formatSize(neededBytes)} are needed on its disk, and ${
-        formatSize(bavail * bsize)
+        formatSize(free.bytes)
       } are free`;
       throw new RuntimeError(
         "exhausted",

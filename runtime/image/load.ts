@@ -1,3 +1,4 @@
+import type { Reclaim } from "../disk_level.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
@@ -32,6 +33,7 @@ export interface LoadContext {
   chains: KeyedLock;
   /** Other nodes of the cluster, which provide blobs that an archive omits. */
   members?: ImageMembers;
+  reclaim?: Reclaim;
   wait: Wait;
 }
 
@@ -95,6 +97,7 @@ class Load {
         this.#links.set(entry.path, entry.target);
         continue;
       }
+      await this.context.reclaim?.("layers", entry.size);
       const { digest } = await this.#ingest(entry.size, () => entry.data);
       this.#files.set(entry.path, { digest, size: entry.size });
     }
@@ -137,7 +140,7 @@ class Load {
     top: Document,
     { image, onName, knownLayers }: Pick<LoadOptions, "onName" | "knownLayers"> & { image: string },
   ): Promise<void> {
-    const { client, snapshotter, chains, host, wait } = this.context;
+    const { client, snapshotter, chains, host, reclaim, wait } = this.context;
     const { leaseId, signal } = this;
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
       throw new RuntimeError(
@@ -171,7 +174,7 @@ class Load {
       const isTrusted = knownLayers === undefined ||
         knownLayers.get(layer.descriptor.digest) === layer.diffId;
       await (isTrusted ? unpackLayer : unpackUntrustedLayer)(
-        { client, snapshotter, chains, leaseId, signal },
+        { client, snapshotter, chains, reclaim, leaseId, signal },
         layer,
       );
       await labelLayer(client, layer, signal);
@@ -191,6 +194,7 @@ class Load {
     const found = await hasContent(client, digest, signal)
       ? undefined
       : await members?.find(digest, [digest], { isStarting: false, signal });
+    if (found !== undefined) await this.context.reclaim?.("layers", size);
     const source = async function* (offset: number) {
       yield* found?.read(digest, { offset, endBytes: size, signal }) ?? [];
     };

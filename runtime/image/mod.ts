@@ -5,6 +5,7 @@
  */
 
 import { timestampMs } from "@bufbuild/protobuf/wkt";
+import type { Reclaim } from "../disk_level.ts";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
@@ -13,7 +14,7 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
 import { addLabels, hasContent, readContent } from "./content.ts";
 import { removeNamelessIngests } from "./content_files.ts";
-import { checkPlatform, type MakeRoom, type PullContext, pullImage } from "./pull.ts";
+import { checkPlatform, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { endLeftLeases, withLease } from "./lease.ts";
 import { loadArchive, type LoadOptions } from "./load.ts";
@@ -35,6 +36,7 @@ import {
   recordsOfVersion,
   removeUnusedImages,
   type RemoveUnusedOptions,
+  touchImages,
 } from "./records.ts";
 import { parseReference, type Reference, repositoryOf } from "./reference.ts";
 import { RegistryClient } from "./registry.ts";
@@ -48,7 +50,6 @@ export { type Credentials, type CredentialStore, dockerConfigCredentials } from 
 export type { LoadOptions } from "./load.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
 export { type ImageConfig, isDigest } from "./manifest.ts";
-export type { MakeRoom } from "./pull.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
@@ -100,8 +101,8 @@ export class ImageStore implements AsyncDisposable {
   readonly #options: ImageStoreOptions;
   readonly #context: PullContext;
   readonly #recent = new RecentImages<UnpackedImage>();
-  /** Digests of the images that {@linkcode ensure} has returned since the last call of {@linkcode removeUnused}. */
-  readonly #used = new Set<string>();
+  /** When {@linkcode ensure} has last returned each digest since the last call of {@linkcode noteUse}, milliseconds since the epoch. */
+  readonly #used = new Map<string, number>();
   readonly #flights = new SingleFlight<void, PullProgress>();
   /** Blobs that this node can send to other nodes. */
   readonly blobs: LocalBlobs;
@@ -138,10 +139,12 @@ export class ImageStore implements AsyncDisposable {
     this.#context.members = members;
   }
 
-  /** Sets the function that is called if the disk has no space for an image, before the pull fails. */
-  whenFull(makeRoom: MakeRoom): void {
-    this.#context.makeRoom = makeRoom;
+  /** Sets the function behind {@linkcode reclaim}, because only the cluster knows which images are needed. */
+  whenFull(reclaim: Reclaim): void {
+    this.#context.reclaim = reclaim;
   }
+
+  readonly reclaim: Reclaim = async (disk, bytes) => await this.#context.reclaim?.(disk, bytes);
 
   /**
    * Sets the function that looks up the cluster's shared credentials for a registry. Shared credentials take precedence over the
@@ -349,12 +352,16 @@ export class ImageStore implements AsyncDisposable {
   }
 
   /** Deletes unused images, see {@linkcode removeUnusedImages}. */
-  async removeUnused(options: RemoveUnusedOptions): Promise<string[]> {
-    const isNeeded = (image: StoredImage) => this.#used.has(image.digest) || options.isNeeded(image);
-    const noted = [...this.#used];
-    const removed = await removeUnusedImages(this.#options.client, { ...options, isNeeded });
-    for (const digest of noted) this.#used.delete(digest);
-    return removed;
+  removeUnused(options: RemoveUnusedOptions): Promise<string[]> {
+    return removeUnusedImages(this.#options.client, { ...options, used: this.#used });
+  }
+
+  /** Stores that these images are in use, and those that {@linkcode ensure} has returned. Call it regularly. */
+  async noteUse(isNeeded: (image: StoredImage) => boolean, signal?: AbortSignal): Promise<void> {
+    const noted = new Map(this.#used);
+    const isUsed = (image: StoredImage) => noted.has(image.digest) || isNeeded(image);
+    await touchImages(this.#options.client, { isUsed, signal });
+    for (const digest of noted.keys()) this.#used.delete(digest);
   }
 
   /**
@@ -410,7 +417,7 @@ export class ImageStore implements AsyncDisposable {
     if (record === undefined) return undefined;
     const { name, target } = record;
     const { digest } = target!;
-    this.#used.add(digest);
+    this.#used.set(digest, Date.now());
     const recent = this.#recent.get(digest);
     if (recent !== undefined && await this.#isUnpacked(recent.chainId, signal)) return { ...recent, name };
     const content = await this.#readManifest(record, signal);
@@ -435,8 +442,8 @@ export class ImageStore implements AsyncDisposable {
     signal?: AbortSignal,
   ): Promise<boolean> {
     return await withLease(this.#options.client, async (leaseId) => {
-      const { client, snapshotter, chains } = this.#context;
-      const context = { client, snapshotter, chains, leaseId, signal };
+      const { client, snapshotter, chains, reclaim } = this.#context;
+      const context = { client, snapshotter, chains, reclaim, leaseId, signal };
       for (const layer of layersToUnpack(content.manifest, content.config)) {
         if (await findLayer(context, layer.chainId) !== undefined) continue;
         if (!await hasContent(client, layer.descriptor.digest, signal)) return false;

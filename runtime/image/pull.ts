@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { formatSize } from "../disk_level.ts";
+import { formatSize, type Reclaim } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type KeyedLock, Semaphore } from "../lib/locks.ts";
 import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
@@ -39,8 +39,7 @@ export interface PullContext {
   registry: RegistryClient;
   /** Other nodes of the cluster, from which images can be downloaded. Absent until this node has joined the cluster. */
   members?: ImageMembers;
-  /** Called if the disk has no space for an image. */
-  makeRoom?: MakeRoom;
+  reclaim?: Reclaim;
   downloads: Downloads;
   /** Serializes downloads per blob digest. */
   blobs: KeyedLock;
@@ -112,7 +111,7 @@ class Pull {
 
   async run(): Promise<void> {
     const { context, request } = this;
-    const { client, snapshotter, chains, host, makeRoom, wait } = context;
+    const { client, snapshotter, chains, host, reclaim, wait } = context;
     const { leaseId, signal } = request;
     const { top, image } = await this.#resolve();
     const { parsed } = image.manifest;
@@ -131,7 +130,7 @@ class Pull {
       host,
       selected: image,
     });
-    await requireRoom(client, [...blobs.values()], { image: image.name, makeRoom, signal });
+    await requireRoom(client, [...blobs.values()], { image: image.name, reclaim, signal });
     const layers = layersToUnpack(parsed, config);
     const slots = new Semaphore(MAX_PARALLEL_DOWNLOADS);
     const downloads = new Map<string, Promise<void>>();
@@ -148,7 +147,7 @@ class Pull {
       const blob = progress.get(layer.descriptor.digest)!;
       blob.status("unpacking");
       await labelLayer(client, layer, signal);
-      await unpackLayer({ client, snapshotter, chains, leaseId, signal }, layer);
+      await unpackLayer({ client, snapshotter, chains, reclaim, leaseId, signal }, layer);
       blob.status("done");
     }
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
@@ -470,19 +469,19 @@ export class BlobProgress {
 /** Maximum size of a layer, bytes; more than any known registry accepts. Beyond the limit, the pull fails. */
 export const MAX_LAYER_BYTES = 128 * 2 ** 30;
 
-/** Tries to free disk space until this number of bytes is available. Does not throw if that is impossible. */
-export type MakeRoom = (bytes: number) => Promise<void>;
+/** Assumed space of a layer with its unpacked files, as a multiple of its blob. Manifests do not tell it. */
+const UNPACKED_FACTOR = 4;
 
 /**
  * Checks the sizes of an image's blobs before their download. Throws `invalid` for an implausible layer size, and `exhausted` if
- * the disk of containerd's content store has no space for the missing blobs, even after `makeRoom`.
+ * the disk of containerd's content store has no space for the missing blobs, even after `reclaim`.
  */
 export async function requireRoom(
   client: ContainerdClient,
   blobs: readonly Descriptor[],
-  options: { image: string; makeRoom?: MakeRoom; signal?: AbortSignal },
+  options: { image: string; reclaim?: Reclaim; signal?: AbortSignal },
 ): Promise<void> {
-  const { image, makeRoom, signal } = options;
+  const { image, reclaim, signal } = options;
   const tooLarge = blobs.find(({ size }) => size > MAX_LAYER_BYTES);
   if (tooLarge !== undefined) {
     throw new RuntimeError(
@@ -492,13 +491,10 @@ export async function requireRoom(
       } is the limit`,
     );
   }
-  let freeBytes = await freeContentBytes(client, signal);
-  if (freeBytes === undefined || totalOf(blobs) <= freeBytes) return;
   const missing: Descriptor[] = [];
   for (const blob of blobs) if (!await hasContent(client, blob.digest, signal)) missing.push(blob);
-  if (totalOf(missing) <= freeBytes) return;
-  await makeRoom?.(totalOf(missing));
-  freeBytes = await freeContentBytes(client, signal) ?? 0;
+  await reclaim?.("layers", UNPACKED_FACTOR * totalOf(missing));
+  const freeBytes = await freeContentBytes(client, signal) ?? Infinity;
   if (totalOf(missing) <= freeBytes) return;
   throw new RuntimeError(
     "exhausted",

@@ -18,7 +18,7 @@ import {
   parseConfig,
 } from "./manifest.ts";
 import { isSameArchitecture, type Platform } from "./platform.ts";
-import { isInRepository, parseReference } from "./reference.ts";
+import { isBuilt, isInRepository, parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
 import { requireSuitable, type SelectedImage } from "./select.ts";
 import type { StoredImage } from "./types.ts";
@@ -177,46 +177,57 @@ export async function recordsOfVersion(
 /**
  * Label of the images that {@linkcode removeUnusedImages} may delete: `pulled` from a registry, or a version of a loaded image that
  * a later one has `replaced`. Loaded images and those of other containerd clients have no such label, because no registry may have
- * them.
+ * them. The latest build of a service needs none. An earlier one, which a recovery loads before its revision, gets it with its first use.
  */
 const ORIGIN_LABEL = "hypercore.engine/origin";
-/** Minimum time since the last use of an image before it is deleted, milliseconds. */
-export const KEPT_IMAGE_MS = 2 * 3_600_000;
+/** Label that is set only to update a record. */
+const USED_LABEL = "hypercore.engine/used";
+/** Minimum time since the last use of an image before it is deleted, milliseconds. By then, its workload or revision is known. */
+export const KEPT_IMAGE_MS = 120_000;
 
 export interface RemoveUnusedOptions {
-  /** Reports whether an image must be kept. */
-  isNeeded: (image: StoredImage) => boolean;
-  /** Reports whether images must still be deleted. Called before each deletion. */
-  isFull: () => Promise<boolean>;
-  nowMs: number;
+  /** Called before each deletion. Returns which images may be deleted now; undefined if enough have been. */
+  findGarbage: () => Promise<((image: StoredImage) => boolean) | undefined>;
+  nowMs: () => number;
   signal?: AbortSignal;
 }
 
+/** Updates the records of images. The time of that update counts as their last use, which thus survives a restart of the agent. */
+export async function touchImages(
+  client: ContainerdClient,
+  { isUsed, signal }: { isUsed: (image: StoredImage) => boolean; signal?: AbortSignal },
+): Promise<void> {
+  for (const image of (await client.images.list({}, { signal })).images) {
+    const { name, target } = image;
+    if (!(isDeletable(image) || isBuilt(name)) || !isUsed(stored(image))) continue;
+    // Any other image keeps its labels, because a load may have replaced it meanwhile.
+    const [label, value] = isDeletable(image) ? [USED_LABEL, "1"] : [ORIGIN_LABEL, "replaced"];
+    const request = {
+      image: { name, target, labels: { [label]: value } },
+      updateMask: { paths: [`labels.${label}`] },
+    };
+    await ignoreNotFound(client.images.update(request, { signal }));
+  }
+}
+
 /**
- * Deletes images that are not needed, the least recently used first, as long as the disk is full. Keeps images that were used in
- * the last {@linkcode KEPT_IMAGE_MS}. Returns the names of the deleted images.
- *
- * The last use of an image is the time of its record's last update, so it survives a restart of the agent. Therefore this function
- * updates the records of all needed images. It must be called regularly, even if the disk is not full.
+ * Deletes images, the least recently used first, and returns their names. Keeps those that were used in the last
+ * {@linkcode KEPT_IMAGE_MS}. `used` has the times of uses that {@linkcode touchImages} has not stored yet, by digest.
  */
 export async function removeUnusedImages(
   client: ContainerdClient,
-  { isNeeded, isFull, nowMs, signal }: RemoveUnusedOptions,
+  { findGarbage, used, nowMs, signal }: RemoveUnusedOptions & { used: ReadonlyMap<string, number> },
 ): Promise<string[]> {
-  const list = async () => {
-    const filters = [`labels."${ORIGIN_LABEL}"`];
-    return (await client.images.list({ filters }, { signal })).images;
-  };
-  const isInUse = (image: ImageRecord) => isNeeded(stored(image));
-  for (const { name, target, labels } of (await list()).filter(isInUse)) {
-    const updateMask = { paths: [`labels.${ORIGIN_LABEL}`] };
-    await ignoreNotFound(client.images.update({ image: { name, target, labels }, updateMask }, { signal }));
-  }
+  const usedAtMs = ({ updatedAt, target }: ImageRecord) =>
+    Math.max(updatedAt === undefined ? 0 : timestampMs(updatedAt), used.get(target!.digest) ?? 0);
   const removed: string[] = [];
-  while (await isFull()) {
-    // Listed again each time, because a deletion can take long, and images can be used or replaced meanwhile.
-    const unused = (await list()).filter((image) =>
-      nowMs - usedAtMs(image) > KEPT_IMAGE_MS && !isInUse(image)
+  for (;;) {
+    // Asked again each time, because a deletion can take long, and images can be used or replaced meanwhile.
+    const isGarbage = await findGarbage();
+    if (isGarbage === undefined) break;
+    // A use in the future stems from a clock that was wrong.
+    const unused = (await client.images.list({}, { signal })).images.filter(isDeletable).filter((image) =>
+      Math.abs(nowMs() - usedAtMs(image)) > KEPT_IMAGE_MS && isGarbage(stored(image))
     );
     const [oldest] = unused.sort((a, b) => usedAtMs(a) - usedAtMs(b));
     if (oldest === undefined) break;
@@ -232,6 +243,6 @@ function stored({ name, target, labels }: ImageRecord): StoredImage {
   return { name, digest: target!.digest, isPulled: labels[ORIGIN_LABEL] === "pulled" };
 }
 
-function usedAtMs({ updatedAt }: ImageRecord): number {
-  return updatedAt === undefined ? 0 : timestampMs(updatedAt);
+function isDeletable({ name, labels }: ImageRecord): boolean {
+  return ORIGIN_LABEL in labels || (isBuilt(name) && !name.includes("@"));
 }

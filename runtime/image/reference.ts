@@ -134,3 +134,8 @@ export function parseRegistry(text: string): string {
     }: it is not a host such as ghcr.io or localhost:5000`,
   );
 }
+
+/** Reports whether a reference names a built image, or that of a sent path. */
+export function isBuilt(reference: string): boolean {
+  return reference.startsWith(`${BUILT_REGISTRY}/`);
+}

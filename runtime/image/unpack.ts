@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import type { Reclaim } from "../disk_level.ts";
 import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
@@ -6,7 +7,7 @@ import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { syncDirectory, syncFileSystem, syncTree } from "../lib/files.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
@@ -22,6 +23,7 @@ export interface UnpackContext {
   snapshotter: string;
   /** Serializes unpacking per chain id. */
   chains: KeyedLock;
+  reclaim?: Reclaim;
   leaseId: string;
   signal?: AbortSignal;
 }
@@ -102,6 +104,11 @@ async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promis
       });
     });
   } catch (error) {
+    if (isDiskFull(error) && context.reclaim !== undefined) {
+      // Nothing tells how many bytes and inodes the layer needs.
+      await context.reclaim("layers", Infinity);
+      return await unpackAlone({ ...context, reclaim: undefined }, layer);
+    }
     // Another client, such as ctr, has unpacked the same layer in the meantime.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
   }

@@ -26,11 +26,6 @@ export abstract class MemoryMeasures {
     return Promise.resolve(this.ownDiskLevels.get(id));
   }
 
-  async diskSpace(): Promise<{ freeBytes: number; totalBytes: number }> {
-    const { free, total } = (await this.diskLevels()).data;
-    return { freeBytes: free.bytes, totalBytes: total.bytes };
-  }
-
   abstract metrics(id: string): Promise<ContainerMetrics>;
 
   async usage(containers: readonly Pick<ContainerInfo, "id">[]): Promise<Map<string, ContainerUsage>> {

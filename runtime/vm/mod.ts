@@ -8,7 +8,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { specJson } from "../containerd/any.ts";
-import { diskLevelOf } from "../disk_level.ts";
+import { diskLevelOf, type Reclaim } from "../disk_level.ts";
 import type { ContainerUsage } from "../engine.ts";
 import type { ExecRelay } from "../io/exec.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";
@@ -68,6 +68,7 @@ export interface VirtualMachinesOptions {
   dataDir: string;
   /** Fraction of that disk that suspended guests leave free; none by default. */
   diskReserve?: number;
+  reclaim?: Reclaim;
   bootTimeoutMs: number;
   calls: Pick<MountCalls, "mountDevices">;
 }
@@ -195,6 +196,7 @@ export class VirtualMachines {
   async suspend(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<string | undefined> {
     const { dataDir, diskReserve = 0, bootTimeoutMs } = this.#options;
     const suspension = this.#suspension(id);
+    await this.#options.reclaim?.("data", this.#suspendingBytes + suspension.memoryBytes);
     const { free, total } = await diskLevelOf(dataDir);
     const roomBytes = free.bytes - diskReserve * total.bytes - this.#suspendingBytes;
     const { memoryBytes } = suspension;

@@ -50,7 +50,7 @@ const READ = words(`
   SecretService/List
   SettingsService/List
   StatsService/Read
-  VolumeService/CheckRoom VolumeService/List VolumeService/ListOperations
+  VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
@@ -74,7 +74,7 @@ const OPERATE = words(`
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
-  VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove VolumeService/SetAside
+  VolumeService/Acknowledge VolumeService/CheckRoom VolumeService/Export VolumeService/Import VolumeService/Remove VolumeService/SetAside
   WorkloadService/ExecSync WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);

@@ -27,7 +27,7 @@ import type { ApplicationRules, StoredRules } from "../../cluster/state/service_
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { Amount, Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
-import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { SEALING_BYTES } from "../../cluster/records/wire.ts";
 import type { ServiceGroup, ServiceGroups } from "../../spec/service_groups.ts";
 import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
@@ -72,7 +72,7 @@ export interface Growth {
 /** Typed access to the records of applications, which all members store. */
 export class AppStore
   implements AddressOwners, ServiceGroups, StoredRules, Pick<StoredRequests, "templateOf"> {
-  readonly #records: Records;
+  readonly #records: RecordStore;
   readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();
   readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
@@ -89,7 +89,7 @@ export class AppStore
   readonly #reported = new WeakSet<AppRecord>();
   readonly #log?: Log;
 
-  constructor(records: Records, log?: Log) {
+  constructor(records: RecordStore, log?: Log) {
     this.#log = log;
     this.#records = records;
     for (const { key } of records.list(APP)) this.#names.add(key.slice(APP.length));
@@ -552,6 +552,14 @@ export class AppStore
     return this.#records.list(`${REVISION}${name}/`).flatMap((record) => this.#summary(record) ?? []).sort(
       newestFirst,
     );
+  }
+
+  /** Returns the applications with a revision that this node cannot read now, such as one that a revoked node wrote. */
+  unreadable(): Set<string> {
+    const hidden = this.#records.table.withPrefix(REVISION).filter((record) =>
+      record.value !== undefined && (this.#records.get(record.key) === undefined || !this.#summary(record))
+    );
+    return new Set(hidden.map(({ key }) => key.slice(REVISION.length).split("/")[0]));
   }
 
   revisionCount(name: string): number {

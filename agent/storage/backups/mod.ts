@@ -5,6 +5,7 @@
  */
 
 import type { Registry } from "prom-client";
+import type { Reclaim } from "../../../runtime/disk_level.ts";
 import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -48,8 +49,9 @@ export interface BackupStorage {
 /** Opens the repositories on this node, and removes what an interrupted upload has left there. */
 export async function openBackupStorage(
   { dataDir, diskReserve, containerdNamespace }: AgentConfig,
+  reclaim: Reclaim,
 ): Promise<BackupStorage> {
-  const repositoryStore = new RepositoryStore(`${dataDir}/${BACKUPS_DIR}`, { reserve: diskReserve });
+  const repositoryStore = new RepositoryStore(`${dataDir}/${BACKUPS_DIR}`, { reserve: diskReserve, reclaim });
   await repositoryStore.clean();
   return { restic: new Restic(`${dataDir}/${CACHE_DIR}`, { containerdNamespace }), repositoryStore };
 }

@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { create, equals, fromJsonString, toJsonString } from "@bufbuild/protobuf";
+import type { Reclaim } from "../../../runtime/disk_level.ts";
 import {
   type Backup,
   type BackupCatalog,
@@ -60,10 +61,12 @@ export interface CatalogChange {
  */
 export class RepositoryStore {
   readonly #reserve: number;
+  readonly #reclaim: Reclaim | undefined;
   readonly #lock = new KeyedLock();
 
   /** `dir` is an absolute path. `reserve` is the fraction of the disk that must stay free. */
-  constructor(readonly dir: string, { reserve }: { reserve: number }) {
+  constructor(readonly dir: string, { reserve, reclaim }: { reserve: number; reclaim?: Reclaim }) {
+    this.#reclaim = reclaim;
     this.#reserve = reserve;
   }
 
@@ -230,6 +233,7 @@ export class RepositoryStore {
       throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
     }
     const draft = await this.#newDraft(repository);
+    await this.#reclaim?.("data", file.size);
     const { bavail, blocks, bsize } = await statfs(dirname(draft));
     if (bavail * bsize - file.size < blocks * bsize * this.#reserve) {
       throw refuse("exhausted", DISK_FULL);

@@ -1,11 +1,11 @@
 import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { isBuilt } from "../../../runtime/image/reference.ts";
 import { type ImageRecord, ImageRecordSchema } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import { senderOf } from "../../spec/mounted_images.ts";
 
 const IMAGE_PREFIX = "image/";
 /** Maximum number of records for images that were loaded from archives. Beyond it, the oldest records are evicted. */
@@ -52,16 +52,11 @@ export class ImageRecords {
     return this.#records.table.withPrefix(IMAGE_PREFIX).flatMap((record) => this.#decode(record) ?? []);
   }
 
-  /** Returns the digests of the images of {@linkcode list}. */
-  digests(): Set<string> {
-    return new Set(this.list().map(({ digest }) => digest));
-  }
-
-  /** Returns the images of read-only paths that were last sent to a node before a time, in milliseconds since the epoch. */
-  sent({ nodeName, beforeMs }: { nodeName: string; beforeMs: number }): NamedImage[] {
+  /** Returns the built images, also those of read-only paths, that were last loaded on a node before a time, in milliseconds since the epoch. */
+  built({ nodeName, beforeMs }: { nodeName: string; beforeMs: number }): NamedImage[] {
     return this.#records.list(IMAGE_PREFIX).filter(({ atMs }) => atMs < beforeMs)
       .flatMap((record) => this.#decode(record) ?? [])
-      .filter((image) => image.nodeName === nodeName && senderOf(image.name) !== undefined);
+      .filter((image) => image.nodeName === nodeName && isBuilt(image.name));
   }
 
   async put(image: LoadedImage): Promise<void> {

@@ -1,3 +1,4 @@
+import type { Reclaim } from "../../../runtime/disk_level.ts";
 import type {
   Credentials,
   EnsureOptions,
@@ -5,9 +6,9 @@ import type {
   ImageMembers,
   LoadOptions,
   LocalBlobs,
-  MakeRoom,
   PullProgress,
   RemoveUnusedOptions,
+  StoredImage,
 } from "../../../runtime/image/mod.ts";
 
 /** Image store of a node. All errors are `RuntimeError`s. */
@@ -44,12 +45,14 @@ export interface Images {
   /** Like {@linkcode list}, but much cheaper on a node with many images. */
   names(): Promise<Pick<Image, "name" | "digest">[]>;
   remove(ref: string, signal?: AbortSignal): Promise<void>;
-  /** Deletes unused images as long as the disk is full. Returns their names. */
+  /** Stores that these images are in use now, which decides the order of later deletions. */
+  noteUse?(isNeeded: (image: StoredImage) => boolean, signal?: AbortSignal): Promise<void>;
+  /** Deletes unused images, the least recently used first. Returns their names. */
   removeUnused?(options: RemoveUnusedOptions): Promise<string[]>;
   /** Replaces the base URLs that later pulls try before a registry, by its host. */
   useMirrors?(mirrors: Readonly<Record<string, readonly string[]>>): void;
-  /** Sets the function that is called if the disk has no space for an image, before the pull fails. */
-  whenFull?(makeRoom: MakeRoom): void;
+  /** Sets the function through which images and containers get room. */
+  whenFull?(reclaim: Reclaim): void;
   /**
    * Returns the subset of `digests` whose blobs exist on at least one node. A client can omit these blobs from an archive that it
    * uploads.

@@ -69,12 +69,13 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     manager,
     events,
     imageDiskLimit,
+    diskReserve,
     required,
     nowMs: Date.now,
     signal,
     log,
   });
-  images.whenFull?.((bytes) => garbage.collect(bytes));
+  images.whenFull?.(garbage.reclaim);
   images.shareLogins?.((registry) => registryLogins.find(registry));
   const peerApis = [];
   if (images.blobs !== undefined) {
@@ -102,7 +103,14 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     node: { id: nodeId, name: nodeName },
     usersOf: (digest) => view.usersOf(digest),
   });
-  const scoped = new ScopedImages({ shared, images, imageRecords, engine, diskReserve });
+  const scoped = new ScopedImages({
+    shared,
+    images,
+    imageRecords,
+    engine,
+    diskReserve,
+    reclaim: garbage.reclaim,
+  });
   return {
     garbage,
     peerApis,

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { DiskLevel } from "../../../runtime/disk_level.ts";
+import type { DiskLevel, Reclaim } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
@@ -15,7 +15,7 @@ import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
 /**
- * Maximum number of names of built images in one scope. Nothing deletes the newest image of a name. At the limit, a token with
+ * Maximum number of names of built images in one scope. The newest image of a name stays for at least a day. At the limit, a token with
  * that scope gets `resource_exhausted` for another name.
  */
 export const MAX_SCOPE_IMAGES = 128;
@@ -31,6 +31,7 @@ export interface ScopedImagesOptions {
   engine: Pick<ContainerEngine, "diskLevels">;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
+  reclaim: Reclaim;
 }
 
 /** Image operations for clients with a scope. They neither use nor reveal the images of others. */
@@ -60,6 +61,7 @@ export class ScopedImages {
   ): ReturnType<Images["load"]> {
     const name = requireBuiltImage(options.name ?? "", scope);
     this.#requireRoomForName(name, scope);
+    await this.#options.reclaim("layers", 0);
     await this.#requireReserve(name);
     const knownLayers = await this.#ownLayers(scope, options.signal);
     const end = new AbortController();

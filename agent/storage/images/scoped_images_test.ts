@@ -10,6 +10,7 @@ function loader(
   { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve() },
 ): (name: string) => Promise<string> {
   const images = new ScopedImages(fake<ScopedImagesOptions>({
+    reclaim: () => Promise.resolve(),
     shared: {
       load: (_: unknown, { name = "", signal }: { name?: string; signal: AbortSignal }) =>
         untilAborted(work, signal).then(() => [{ name }]),

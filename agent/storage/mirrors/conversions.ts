@@ -127,6 +127,7 @@ export class Conversions {
     const dataBytes = lack === undefined && await exists(dir)
       ? await volumeSize(dir, signal)
       : this.#expectedBytes;
+    await files.reclaim(dataBytes);
     const reason = lack ?? await files.refusal(dataBytes);
     if (reason !== undefined) {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
@@ -182,6 +183,7 @@ export class Conversions {
   /** Ends a conversion before it takes the disk's reserve from the workloads. */
   get #roomCheck() {
     const check = async () => {
+      await this.#context.files.reclaim(0);
       if (await this.#context.files.freeBytes() > 0) return;
       const reason = "the disk of its node has filled up; free space there, and try again";
       throw refusal(this.#mount.name, { action: "convert", reason, code: "exhausted" });

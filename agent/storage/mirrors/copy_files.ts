@@ -1,5 +1,5 @@
 import { readdir } from "node:fs/promises";
-import { diskLevelOf, formatSize } from "../../../runtime/disk_level.ts";
+import { diskLevelOf, formatSize, type Reclaim } from "../../../runtime/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";
@@ -24,6 +24,7 @@ export interface CopyFilesOptions {
   isExcluded: boolean;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
+  reclaim?: Reclaim;
 }
 
 /** The files of this node's copies. A file stays where it is when its node becomes the holder, or a mirror. */
@@ -72,6 +73,13 @@ export class CopyFiles {
     return this.#options.blocks.copy(id, this.#path(file));
   }
 
+  /** Deletes unused images until a copy, or a new one without `id`, can take this much space. That can take minutes. */
+  async reclaim(bytes: number, id = ""): Promise<void> {
+    const { reclaim, isExcluded } = this.#options;
+    if (id === "" && isExcluded) return;
+    await reclaim?.("volumes", bytes - await this.#takenBytes(id));
+  }
+
   /** Returns why this node cannot store a new copy with this much data, with a remedy; undefined if it can. */
   async refusal(neededBytes: number): Promise<string | undefined> {
     const { blocks, isExcluded } = this.#options;
@@ -115,10 +123,14 @@ export class CopyFiles {
   async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number; takenBytes: number }> {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
-    const takenBytes = await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
+    const takenBytes = await this.#takenBytes(id);
     const { free, total } = await diskLevelOf(store.dir);
     const reserveBytes = diskReserve * total.bytes;
     return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes, takenBytes };
+  }
+
+  async #takenBytes(id: string): Promise<number> {
+    return await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
   }
 
   /** Creates a copy. Throws `already-exists`. */

@@ -1,4 +1,5 @@
 import type { Client } from "@connectrpc/connect";
+import { RECLAIM_MS } from "../../../runtime/disk_level.ts";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -132,15 +133,15 @@ export class CopyNodes {
   /** Returns why a node cannot store a new copy with this much data; empty if it can. */
   async refusal(nodeId: string, neededBytes: number): Promise<string> {
     if (!this.canStore(nodeId)) return "it cannot write to its disk";
-    return await this.client(nodeId).probe({ neededBytes }).then(({ refusal }) => refusal, reasonOf);
+    return await this.#probe({ nodeId }, { neededBytes }).then(({ refusal }) => refusal, reasonOf);
   }
 
-  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. */
+  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. Unused images make way for `neededBytes`. */
   async room(
-    { id, nodeId }: { id?: string; nodeId: string },
+    { neededBytes, ...copy }: { id?: string; nodeId: string; neededBytes?: number },
     signal: AbortSignal,
   ): Promise<number | undefined> {
-    return (await this.client(nodeId).probe({ copyId: id }, { signal })).roomBytes;
+    return (await this.#probe(copy, { neededBytes, signal })).roomBytes;
   }
 
   /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. One in sync needs only the room with which it stays so. */
@@ -148,11 +149,22 @@ export class CopyNodes {
     { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
-    const { roomBytes = Infinity, reserveBytes } = await this.client(nodeId).probe({ copyId: id }, {
-      signal,
-    });
+    // A mount waits for the answer of a copy in sync.
+    const neededBytes = isInSync ? 0 : dataBytes;
+    const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
     if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : CATCH_UP_SHARE) * reserveBytes) return;
     throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
+  }
+
+  /** Asks a node for its room. Only one that has answered, and has too little, gets the time to delete unused images. */
+  async #probe(
+    { id: copyId, nodeId }: { id?: string; nodeId: string },
+    { neededBytes = 0, signal }: { neededBytes?: number; signal?: AbortSignal },
+  ) {
+    const request = { copyId, neededBytes };
+    const response = await this.client(nodeId).probe(request, { signal });
+    if (neededBytes === 0 || neededBytes < (response.roomBytes ?? Infinity)) return response;
+    return await this.client(nodeId).probe({ ...request, reclaims: true }, { signal, timeoutMs: RECLAIM_MS });
   }
 
   /** Returns the client through which the data path calls a mirror. `register` must be a chosen value that names this node as the holder. */

@@ -88,10 +88,13 @@ export function copyService(
     );
   };
   return {
-    probe: async ({ neededBytes, copyId }) => ({
-      refusal: copyId === "" ? await files.refusal(neededBytes) ?? await files.portRefusal() : "",
-      ...await files.room(copyId),
-    }),
+    async probe({ neededBytes, copyId, reclaims }) {
+      if (reclaims) await files.reclaim(neededBytes, copyId);
+      return {
+        refusal: copyId === "" ? await files.refusal(neededBytes) ?? await files.portRefusal() : "",
+        ...await files.room(copyId),
+      };
+    },
     awaitSync: async ({ volumes }, { signal }) => ({
       problems: await directories.mirrors?.awaitCopies(volumes, signal),
     }),

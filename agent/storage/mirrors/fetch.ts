@@ -85,6 +85,7 @@ export class Fetch {
     const { id: copyId, nodeId, nodeName } = this.#mirror;
     const { name, holderName } = this.#mount.value;
     const { takenBytes } = await nodes.client(nodeId).probe({ copyId }, { signal });
+    await files.reclaim(takenBytes);
     const missingBytes = takenBytes - (await files.room()).roomBytes;
     if (missingBytes <= 0) return takenBytes;
     throw new NoRoomError(

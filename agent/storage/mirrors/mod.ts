@@ -6,6 +6,7 @@
  */
 
 import type { Registry } from "prom-client";
+import type { Reclaim } from "../../../runtime/disk_level.ts";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../../runtime/mirror/contract.ts";
@@ -46,10 +47,16 @@ import { RestoredImages } from "./restored_images.ts";
 /** Finds the copies on this node's disk. */
 export function openCopyFiles(
   config: AgentConfig,
-  { blocks, volumes }: { blocks: BlockStore; volumes: NodeVolumes },
+  { blocks, volumes, reclaim }: { blocks: BlockStore; volumes: NodeVolumes; reclaim: Reclaim },
 ): Promise<CopyFiles> {
   const { diskReserve, cluster: { tags } } = config;
-  return CopyFiles.open({ blocks, store: volumes.store, diskReserve, isExcluded: tags.copies === "no" });
+  return CopyFiles.open({
+    blocks,
+    store: volumes.store,
+    diskReserve,
+    reclaim,
+    isExcluded: tags.copies === "no",
+  });
 }
 
 export interface MirrorsOptions

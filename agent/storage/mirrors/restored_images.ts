@@ -216,6 +216,7 @@ export class RestoredImages implements ImageRestores {
 
   /** Returns why a new image cannot be filled further: its disk fails, or has reached the reserve that the running workloads need. */
   async #problemOf(holder: Holder): Promise<string | undefined> {
+    await this.#context.files.reclaim(0);
     const { roomBytes, reserveBytes } = await this.#context.files.room();
     const full = `the disk of its node has no room beyond its reserve of ${
       formatSize(reserveBytes)

@@ -237,6 +237,7 @@ export class SettingsManager {
       const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
       const fits = (count: number) =>
         nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
+      if (!hasImage(known)) await files.reclaim(neededBytes);
       const isPossible = hasImage(known) || await files.refusal(neededBytes) === undefined;
       let count = isPossible ? minCopiesOf(known) : 1;
       while (!await fits(count - 1)) count--;
@@ -427,6 +428,7 @@ export class SettingsManager {
     const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
     if (having.length > 0 !== wantsImage({ wanted, snapshots })) {
       group.ownBytes += neededBytes;
+      await files.reclaim(group.ownBytes);
       const own = await files.refusal(group.ownBytes);
       if (own !== undefined) return `its node cannot store a copy: ${own}`;
       const problem = sizeBytes > 0 ? sizeProblem(sizeBytes, neededBytes) : undefined;

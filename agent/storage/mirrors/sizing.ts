@@ -4,7 +4,7 @@ import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, growsByItself, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
-import { firstSize, isNearlyFull, nextSize } from "./core/growth.ts";
+import { firstSize, isNearlyFull, neededRoom, nextSize } from "./core/growth.ts";
 import { setOwnSize } from "./core/steps.ts";
 import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -46,9 +46,13 @@ export class Sizing {
     // A growth that restarts the workloads, or ends a backup, waits while there is room.
     const isHarmless = state.growsMounted && !mount.copy.holder.isSnapshotInUse;
     if (!isHarmless && !isNearlyFull(level)) return;
+    const neededBytes = neededRoom({ sizeBytes, level });
+    if (neededBytes > 0) await files.reclaim(neededBytes, value.copyId);
     const { roomBytes } = await files.room(value.copyId);
     if (nextSize({ sizeBytes, level }, [roomBytes]) === undefined) return;
-    const rooms = await Promise.all(mirrors.map(async (each) => await this.#room(each) ?? 0));
+    const rooms = await Promise.all(
+      mirrors.map(async (each) => await this.#room({ ...each, neededBytes }) ?? 0),
+    );
     const next = nextSize({ sizeBytes, level }, [roomBytes, ...rooms]);
     if (next !== undefined && growsByItself(await mount.change(setOwnSize(mount.primary, next)))) {
       note(`volume "${mount.name}" grows to ${formatSize(next)}`);
@@ -56,7 +60,7 @@ export class Sizing {
   }
 
   /** Returns undefined if the node does not tell. */
-  #room(copy: { id?: string; nodeId: string }): Promise<number | undefined> {
+  #room(copy: { id?: string; nodeId: string; neededBytes?: number }): Promise<number | undefined> {
     const { nodes, signal, log } = this.#context;
     return nodes.room(copy, signal).catch((error) => {
       log.debug("cannot ask a node for its free space", { node: copy.nodeId, reason: reasonOf(error) });

@@ -34,13 +34,13 @@ import { Allowlist } from "../../../runtime/allowlist.ts";
 const VOTES_FILE = "volume-votes";
 
 export interface VolumesOptions
-  extends Pick<NodeVolumesOptions, "nodeId" | "fence" | "users" | "interrupt" | "evict" | "log"> {
+  extends Pick<NodeVolumesOptions, "nodeId" | "fence" | "users" | "interrupt" | "evict" | "reclaim" | "log"> {
   config: AgentConfig;
 }
 
 /** Opens the volumes on this node. Workloads can mount them after `NodeVolumes.join`. */
 export function openVolumes(
-  { config, nodeId, fence, users, interrupt, evict, log }: VolumesOptions,
+  { config, nodeId, fence, users, interrupt, evict, reclaim, log }: VolumesOptions,
 ): NodeVolumes {
   return new NodeVolumes({
     store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
@@ -48,6 +48,7 @@ export function openVolumes(
     nodeName: config.nodeName,
     allowlist: new Allowlist(config),
     diskReserve: config.diskReserve,
+    reclaim,
     fence,
     leaseMs: LEASE_MS,
     users,
@@ -110,7 +111,8 @@ export function serveVolumes(
       clientApi(VolumeService, {
         methods: all,
         access: {
-          checkRoom: READ,
+          // It can delete unused images.
+checkRoom: { role: "operate" },
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },
           remove: changes("operate", "name", "node"),

@@ -1,4 +1,5 @@
 import { statfs } from "node:fs/promises";
+import type { Reclaim } from "../../../runtime/disk_level.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -42,6 +43,7 @@ export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
   diskReserve: number;
+  reclaim?: Reclaim;
 }
 
 /**
@@ -502,7 +504,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   async #requireFree(neededBytes: number, action: string): Promise<void> {
-    const { store, diskReserve } = this.#options;
+    const { store, diskReserve, reclaim } = this.#options;
+    await reclaim?.("volumes", neededBytes);
     await makeDirectory(store.dir, { mode: 0o700 });
     const { bavail, blocks, bsize } = await statfs(store.dir);
     const freeBytes = bavail * bsize - diskReserve * blocks * bsize;

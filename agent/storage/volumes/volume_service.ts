@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import { RECLAIM_MS } from "../../../runtime/disk_level.ts";
 import {
   type ImportVolumeRequest,
   ImportVolumeRequestSchema,
@@ -288,7 +289,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const node = request.node === "" ? undefined : options.view.node(request.node);
       return node === undefined || node.isSelf
         ? local.checkRoom(request, context)
-        : network.client(VolumeService, node.id).checkRoom(request, { signal: context.signal });
+        : network.client(VolumeService, node.id).checkRoom(request, { signal: context.signal, timeoutMs: RECLAIM_MS });
     },
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);

@@ -23,6 +23,6 @@ export class Room {
     const all = [...this.#volumes.get(node) ?? [], ...added];
     this.#volumes.set(node, all);
     const volumes = all.map((each) => ({ ...each, sizeBytes: BigInt(each.sizeBytes) }));
-    await this.api.client(VolumeService).checkRoom({ node, volumes }, { signal });
+    await this.api.client(VolumeService).checkRoom({ node, volumes }, { signal, timeoutMs: 0 });
   }
 }

@@ -81,7 +81,7 @@ Deno.test("layers without enough disk space are rejected before the download", a
     withManifest({ ...image, layers: image.layers.map((layer) => ({ ...layer, size })) });
   const { bavail, bsize } = await statfs(bench.containerd.scratch);
   const wanted: number[] = [];
-  bench.store.whenFull((bytes) => Promise.resolve(void wanted.push(bytes)));
+  bench.store.whenFull((_disk, bytes) => Promise.resolve(void wanted.push(bytes)));
   const table: [string, number, "invalid" | "exhausted", RegExp][] = [
     ["larger than the limit", MAX_LAYER_BYTES + 1, "invalid", /has 128\.0 GiB, and 128\.0 GiB is the limit/],
     ["more than the disk has", Math.ceil(bavail * bsize / 90), "exhausted", /the disk has [\d.]+ GiB free/],

@@ -35,6 +35,11 @@ export function nextSize(
   return isLow(level, "inodes") && hasRoom ? larger : undefined;
 }
 
+/** Returns the space for which unused images make way on the disk of each copy, bytes: that of a full step, once a growth is urgent. */
+export function neededRoom({ sizeBytes, level }: { sizeBytes: number; level: DiskLevel }): number {
+  return isNearlyFull(level) ? level.total.bytes - level.free.bytes + STEP * sizeBytes : 0;
+}
+
 /** Reports whether a file system has few inodes left, or little space of the `capacityBytes` that files may take. */
 export function isNearlyFull({ free, total }: DiskLevel, capacityBytes = Infinity): boolean {
   const level = { free, total: { ...total, bytes: Math.min(total.bytes, capacityBytes) } };

@@ -1,5 +1,6 @@
 /** The steps of the way back that its guard can repeat. They read no Compose file, and throw an Error with a reason. */
 
+import { Code, ConnectError } from "@connectrpc/connect";
 import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
@@ -47,8 +48,15 @@ export async function openCopies(
 }
 
 /** Copies the volumes of this node, which may be in use. */
-export async function beginCopies(copies: readonly PlainCopy[], { io, signal }: Copying): Promise<void> {
-  await PlainCopy.requireRoom(copies, signal);
+export async function beginCopies(copies: readonly PlainCopy[], { api, io, signal }: Copying): Promise<void> {
+  // The node deletes unused images for a planned volume. Its refusal does not count, because a copy may take its reserve.
+  const reclaim = async (bytes: number) => {
+    const volumes = [{ sizeBytes: BigInt(Math.ceil(bytes)), copies: 1 }];
+    await api.client(VolumeService).checkRoom({ volumes }, { signal, timeoutMs: 0 }).catch((error) => {
+      if (ConnectError.from(error).code !== Code.ResourceExhausted) throw error;
+    });
+  };
+  await PlainCopy.requireRoom(copies, { reclaim, signal });
   for (const copy of copies.filter(isLocal)) await announce(copy, io).then(() => copy.begin(signal));
   for (const copy of copies.filter(isLocal)) await copy.catchUp(signal);
 }
