@@ -63,6 +63,8 @@ export interface BlockCopy {
   create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void>;
   /** Returns the sizes. Does not wait for a stalled volume. */
   usage(): Promise<CopyUsage>;
+  /** Returns undefined unless the copy is mounted on a path that never gives the space of deleted files back. Does not wait. */
+  deletedSpace?(): Promise<DeletedSpace | undefined>;
   readonly holder: Holder;
   readonly mirror: Mirror;
 }
@@ -76,6 +78,17 @@ export interface CopyUsage {
   /** Free and total space and inodes of the file system, while it is mounted. */
   level?: DiskLevel;
 }
+
+/** What the space of a copy on its node's disk is taken by, bytes. */
+export interface DeletedSpace {
+  /** Deleted files, and the written part of the journal. */
+  deletedBytes: number;
+  /** Files that exist. */
+  dataBytes: number;
+}
+
+/** Maximum size of the journal of a file system. */
+export const MAX_JOURNAL_BYTES = 64 << 20;
 
 /** State of a mounted file system. */
 export interface FileSystemState {

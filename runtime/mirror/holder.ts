@@ -10,6 +10,7 @@ import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
 import {
   type DataPath,
+  type DeletedSpace,
   type FileCopy,
   FileSystemError,
   type FileSystemState,
@@ -25,7 +26,7 @@ import { FileSystem } from "./file_system.ts";
 import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatAgeMs } from "./heartbeat.ts";
-import type { Image } from "./image.ts";
+import { type Image, INODE_BYTES } from "./image.ts";
 import { CatchUps } from "./resync/catch_ups.ts";
 import { unmountedChannels } from "./resync/relay.ts";
 import { compare, equalize, fetchDifferences } from "./resync/passes.ts";
@@ -120,6 +121,16 @@ export class HolderStack implements Holder, Disposable {
   /** Returns the free and total space and inodes of the file system; undefined without a mount. */
   level(): Promise<DiskLevel | undefined> {
     return this.#fileSystem.level();
+  }
+
+  /** Implements `BlockCopy.deletedSpace`. */
+  async deletedSpace(): Promise<DeletedSpace | undefined> {
+    const level = await this.level();
+    if (level === undefined || (await this.#front.mode())?.canTrim) return undefined;
+    const dataBytes = await this.#fileSystem.usedBytes() +
+      INODE_BYTES * (level.total.inodes - level.free.inodes);
+    const { blocks } = await Deno.stat(this.#image.path);
+    return { deletedBytes: Math.max(0, 512 * blocks! - dataBytes), dataBytes };
   }
 
   /** Returns the room for the file system, bytes. */

@@ -21,8 +21,10 @@ import {
 import { decodeStamp, encodeStamp, type MountIdentity, type Stamp, STAMP_BYTES } from "./stamp.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
+/** Size of an inode. The file system does not count these as used space. */
+export const INODE_BYTES = 256;
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
-const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES} ` +
+const FORMAT = `-q -F -t ext4 -b 4096 -I ${INODE_BYTES} -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES} ` +
   "-E lazy_itable_init=1,lazy_journal_init=1";
 /** Further options from {@linkcode LARGE_BYTES} on. By default the journal would take up to 1 GiB, and each 2 GiB a block to copy. */
 const LARGE_FORMAT = "-J size=64 -G 256";

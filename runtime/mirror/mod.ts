@@ -14,7 +14,13 @@ import { reasonOf } from "../lib/errors.ts";
 import { directories, exists } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
-import { type BlockCopy, type BlockStore, type CopyUsage, FORCED_UNMOUNT } from "./contract.ts";
+import {
+  type BlockCopy,
+  type BlockStore,
+  type CopyUsage,
+  type DeletedSpace,
+  FORCED_UNMOUNT,
+} from "./contract.ts";
 import { MirrorExport } from "./export.ts";
 import { ExportSockets } from "./export_socket.ts";
 import { HolderStack } from "./holder.ts";
@@ -138,5 +144,9 @@ class QemuCopy implements BlockCopy {
     const { blocks } = await Deno.stat(this.image.path);
     const sizeBytes = await this.holder.capacityBytes();
     return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
+  }
+
+  deletedSpace(): Promise<DeletedSpace | undefined> {
+    return this.holder.deletedSpace();
   }
 }

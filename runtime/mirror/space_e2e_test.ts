@@ -38,6 +38,15 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     assert.ok(await taken() - before < 8 * MIB);
   });
 
+  await t.step("the space of deleted files is reported unless it is given back", async () => {
+    await write("dump", 4);
+    const before = await a.copy.deletedSpace!();
+    await Deno.remove(`${a.data}/dump`);
+    await holder.flush();
+    if ((await holder.dataPath())!.kind === "one-trip") return assert.equal(before, undefined);
+    assert.ok((await a.copy.deletedSpace!())!.deletedBytes >= before!.deletedBytes + 3 * MIB);
+  });
+
   await t.step("its usage is known without a visit of its files", async () => {
     const before = (await imageUsage(a.data))!;
     assert.ok(before.bytes < 4 * MIB);

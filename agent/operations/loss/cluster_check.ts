@@ -7,7 +7,7 @@ import {
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
-import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
+import { type DiskLevel, diskLevelOf, RESOURCES } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { AbortScope, nextTurn, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -497,7 +497,7 @@ export interface ProbeOptions {
   diskReserve: number;
   engine: Pick<ContainerEngine, "diskLevels">;
   images: Pick<Images, "names">;
-  copyFiles: Pick<CopyFiles, "refusal" | "defect">;
+  copyFiles: Pick<CopyFiles, "refusal" | "defect" | "deletedSpace">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures" | "room" | "usedMemoryMib">;
   ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
@@ -533,6 +533,9 @@ export async function probeNode(
     nowMs,
     diskFreeBytes: BigInt(disk.free.bytes),
     diskTotalBytes: BigInt(disk.total.bytes),
+    freeInodes: disk.free.inodes,
+    totalInodes: disk.total.inodes,
+    deletedSpace: await options.copyFiles.deletedSpace().catch(fallBack(options, "deleted files", {})),
     diskReserve,
     needsNoMajority: config.quorum === "any",
     ...restic,
@@ -584,12 +587,19 @@ async function emptyPaths(paths: readonly string[], dataDir: string): Promise<st
   return empty;
 }
 
-/** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */
+/** Returns, for bytes and for inodes, the level of the fullest among the file systems of the data directory, the containers and the volumes. */
 async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
   const data = await diskLevelOf(options.dataDir);
   const levels = await options.engine.diskLevels().catch(fallBack(options, "disks of containers", { data }));
-  const share = ({ free, total }: DiskLevel) => free.bytes / total.bytes;
-  return Object.values(levels).reduce((a, b) => share(b) < share(a) ? b : a, data);
+  const [bytes, inodes] = RESOURCES.map((resource) => {
+    const share = ({ free, total }: DiskLevel) =>
+      total[resource] === 0 ? 1 : free[resource] / total[resource];
+    return Object.values(levels).reduce((a, b) => share(b) < share(a) ? b : a, data);
+  });
+  return {
+    free: { ...bytes.free, inodes: inodes.free.inodes },
+    total: { ...bytes.total, inodes: inodes.total.inodes },
+  };
 }
 
 /** Tries a member's ports for gossip, and the one for requests to its workloads. Returns those that do not answer. */

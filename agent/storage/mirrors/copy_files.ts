@@ -4,7 +4,7 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { BlockCopy, BlockStore } from "../../../runtime/mirror/contract.ts";
+import type { BlockCopy, BlockStore, DeletedSpace } from "../../../runtime/mirror/contract.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { LimitUse } from "../../spec/limits.ts";
@@ -127,6 +127,16 @@ export class CopyFiles {
     const { free, total } = await diskLevelOf(store.dir);
     const reserveBytes = diskReserve * total.bytes;
     return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes, takenBytes };
+  }
+
+  /** Returns what deleted files take in the mounted copies that do not give that back, by the ids of these. */
+  async deletedSpace(): Promise<Record<string, DeletedSpace>> {
+    const found: Record<string, DeletedSpace> = {};
+    for (const { id } of this.#files.values()) {
+      const space = await this.get(id).deletedSpace?.();
+      if (space !== undefined) found[id] = space;
+    }
+    return found;
   }
 
   async #takenBytes(id: string): Promise<number> {

@@ -19,7 +19,7 @@ import { damagedBackups } from "./backup_damage.ts";
 import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
-import { limitFindings } from "./limit_findings.ts";
+import { diskFindings, limitFindings } from "./limit_findings.ts";
 import { networkFindings } from "./network_findings.ts";
 import {
   backupCommand,
@@ -48,8 +48,6 @@ const RISKS = {
 };
 /** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
 const MAX_CLOCK_OFFSET_MS = 2_000;
-/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
-const LOW_DISK = 0.1;
 /** Number of intervals after which a backup is late. */
 const LATE_INTERVALS = 2;
 
@@ -245,6 +243,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...snapshot.nodes.values().flatMap(conditionFindings),
     ...unreachableNodes(snapshot),
     ...live.flatMap(ownProblems),
+    ...diskFindings(snapshot),
     ...limitFindings(live),
     ...clocks(live),
     ...versions(live),
@@ -356,16 +355,6 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   }
   for (const { text, remedy } of probe.addressClashes) {
     found.push({ status: "warning", topic: "addresses", subject, text: `it ${text}`, remedy });
-  }
-  const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
-  if (free < Math.max(LOW_DISK, 2 * probe.diskReserve)) {
-    found.push({
-      status: free < probe.diskReserve ? "critical" : "warning",
-      topic: "disk",
-      subject,
-      text: `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`,
-      remedy: "remove unused volumes and images, move workloads away, or enlarge the disk",
-    });
   }
   return found;
 }

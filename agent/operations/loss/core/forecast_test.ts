@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { DeletedSpaceSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { nodeFinding, ownerFindings, problemsOf } from "./findings.ts";
 import { Forecast } from "./forecast.ts";
@@ -234,6 +236,26 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
       "warning volume old: no workload uses it, and it is lost if n1 dies",
     ],
   );
+});
+
+Deno.test("a nearly full disk names its inodes, and volumes with deleted files", () => {
+  const scene = new Scene(3);
+  const copies = ["n1", "n2"].map((nodeId) => ({ id: nodeId, nodeId, nodeName: nodeId, isInSync: true }));
+  scene.volume("pg", {}, { copyId: "n1", mirroring: { ...PLAIN, wanted: 2, copies } });
+  const space = create(DeletedSpaceSchema, { deletedBytes: 30 * 2 ** 30, dataBytes: 10 * 2 ** 30 });
+  const found = (wanted: string) => problemsOf(scene).find(({ topic }) => topic === wanted);
+  scene.set(["n1"], { probe: { deletedSpace: { n1: space } } });
+  scene.set(["n3"], { probe: { diskFreeBytes: 0n, freeInodes: 90_000, totalInodes: 1_000_000 } });
+  assert.equal(found("inodes")!.text, "9 % of its disk's inodes are free (90000 files)");
+  assert.equal(found("deleted-files"), undefined);
+  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n } });
+  assert.equal(found("deleted-files")!.text, "its deleted files still take about 30.0 GiB on n2");
+  assert.match(
+    found("deleted-files")!.remedy,
+    /^run "hypercore volume set pg --copies 1" and ".* --copies 2";/,
+  );
+  scene.set(["n1"], { probe: { diskFreeBytes: 9n << 30n } });
+  assert.match(found("deleted-files")!.remedy, /^free 6.0 GiB on n1 /);
 });
 
 Deno.test("an offsite backup saves the data, but needs an operator, and is reported if late", () => {

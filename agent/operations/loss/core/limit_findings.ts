@@ -1,6 +1,17 @@
+import { givenSize } from "../../../storage/mirrors/core/mirror_settings.ts";
+import { formatSize, reserveOf } from "../../../../runtime/disk_level.ts";
+import { MAX_JOURNAL_BYTES } from "../../../../runtime/mirror/contract.ts";
 import { isNearlyUsedUp } from "../../../spec/limits.ts";
+import { copiesOf, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { Finding } from "./finding.ts";
-import type { NodeInfo } from "./snapshot.ts";
+import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
+
+/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
+const LOW_DISK = 0.1;
+/** Fraction of a disk that the deleted files of a volume must take to be named. */
+const NOTABLE = 0.01;
+const REMEDY = "remove unused volumes and loaded images, move workloads away, or enlarge the disk";
 
 /** Warns of what is nearly used up on these nodes. A limit of the cluster appears once, with the highest use that a node reports. */
 export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]): Finding[] {
@@ -17,4 +28,125 @@ export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]
     const text = `${used} of its ${max} ${name} are in use${share}`;
     return { status: "warning", topic: "limit", subject, aspect: name, text, remedy };
   });
+}
+
+/** Returns the disks that are nearly full, and the volumes whose deleted files add to that. */
+export function diskFindings(snapshot: Snapshot): Finding[] {
+  const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");
+  const low = live.filter((node) => lowBytes(node).length > 0);
+  return [
+    ...low.flatMap(lowBytes),
+    ...live.flatMap(lowInodes),
+    ...snapshot.volumes.flatMap(({ register }) => deletedFiles(register, { low, snapshot })),
+  ];
+}
+
+function lowBytes({ name: subject, probe }: NodeInfo): Finding[] {
+  if (!probe?.diskTotalBytes) return [];
+  const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
+  if (free >= Math.max(LOW_DISK, 2 * probe.diskReserve)) return [];
+  const text = `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`;
+  return [{
+    status: free < probe.diskReserve ? "critical" : "warning",
+    topic: "disk",
+    subject,
+    text,
+    remedy: REMEDY,
+  }];
+}
+
+function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
+  if (probe === undefined) return [];
+  const { freeInodes: free, totalInodes: total, diskReserve: share } = probe;
+  const reserve = reserveOf("inodes", { total, share });
+  // The reserve of a small disk is a larger share. Unused images go before this mark is reached.
+  if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
+  const text = `${Math.floor(100 * free / total)} % of its disk's inodes are free (${free} files)`;
+  return [{
+    status: free < reserve ? "critical" : "warning",
+    topic: "inodes",
+    subject,
+    text,
+    remedy: REMEDY,
+  }];
+}
+
+/** The holder measures for all copies, because the mirrors get the same writes. */
+function deletedFiles(
+  register: Register,
+  { low, snapshot }: { low: NodeInfo[]; snapshot: Snapshot },
+): Finding[] {
+  const probe = snapshot.nodes.get(register.holder)?.probe;
+  const space = probe?.deletedSpace[register.copyId];
+  if (probe === undefined || space === undefined) return [];
+  const burdened = low.filter(({ id, probe }) =>
+    copiesOf(register).some(({ nodeId }) => nodeId === id) &&
+    space.deletedBytes > MAX_JOURNAL_BYTES + NOTABLE * Number(probe!.diskTotalBytes)
+  );
+  if (burdened.length === 0) return [];
+  const { group, users } = groupOf(register, snapshot);
+  const dataBytes = group.values().reduce(
+    (sum, { copyId }) => sum + (probe.deletedSpace[copyId]?.dataBytes ?? 0),
+    0,
+  );
+  const missingBytes = dataBytes + probe.diskReserve * Number(probe.diskTotalBytes) -
+    Number(probe.diskFreeBytes);
+  const asksForSnapshots = users.values().some(({ request }) =>
+    request.mounts.some(({ snapshots }) => snapshots)
+  );
+  const steps = [
+    ...missingBytes > 0
+      ? [`free ${formatSize(missingBytes)} on ${register.holderName} for a copy of its files`]
+      : [],
+    ...asksForSnapshots ? ["deploy without the setting snapshots for now"] : [],
+    `run ${
+      renewal(register, [...group.values()]).map((args) => `"hypercore volume set ${args}"`).join(" and ")
+    }`,
+  ];
+  return [{
+    status: "warning",
+    topic: "deleted-files",
+    subject: register.name,
+    text: `its deleted files still take about ${formatSize(space.deletedBytes)} on ${
+      someOf(burdened.map(({ name }) => name))
+    }`,
+    remedy: `${steps.join(", then ")}; its workloads restart twice, and in between it has no mirror`,
+  }];
+}
+
+/** Returns the volumes that are converted together with one, by their ids, and the workloads that connect them. */
+function groupOf(register: Register, { workloads }: Snapshot) {
+  const group = new Map([[register.id, register]]);
+  const users = new Set<WorkloadInfo>();
+  for (const id of group.keys()) {
+    for (const user of workloads) {
+      if (!user.volumes.some((each) => each.register.id === id)) continue;
+      users.add(user);
+      for (const each of user.volumes) group.set(each.register.id, each.register);
+    }
+  }
+  return { group, users };
+}
+
+/** Returns the arguments of the commands that turn a group into plain folders, and then into new disk images with the present settings. */
+function renewal(register: Register, group: readonly Register[]): string[] {
+  const { wanted, snapshots } = register.mirroring!;
+  const plain = [register.name, "--copies 1"];
+  const image = [register.name, `--copies ${wanted}`];
+  if (snapshots) {
+    plain.push("--no-snapshots");
+    image.push("--snapshots");
+  }
+  if (minCopiesOf(register) > 1) {
+    plain.push("--min-copies 1");
+    image.push(`--min-copies ${minCopiesOf(register)}`);
+  }
+  const commands = [plain, image];
+  for (const { name, mirroring } of group) {
+    if (mirroring === undefined || givenSize(mirroring) === 0) continue;
+    const size = `--size ${Math.ceil(givenSize(mirroring) / 2 ** 20)}m`;
+    if (name === register.name) image.push(size);
+    else commands.push([name, size]);
+  }
+  return commands.map((words) => words.join(" "));
 }
