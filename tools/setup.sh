@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages without starting their services or removing others, and missing Deno and proto tools into .tools.
-# Usage: tools/setup.sh build|demo|story|test|machine|bench|entry|quorums|rabbitmq|updates|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
+# Usage: tools/setup.sh build|demo|story|test|machine|bench|aging|entry|quorums|rabbitmq|updates|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
@@ -17,6 +17,7 @@ if [ "$(os_release ID)" = ubuntu ]; then browser=chromium-browser; else browser=
 test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares gcc musl-tools libc6-dev nginx-light $browser debian-archive-keyring pebble dnsmasq-base tinyproxy-bin tcpdump patchelf rsyslog openssh-client openssh-server git sqlite3 zsh fish shellcheck $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy keepalived caddy wrk redis-server postgresql patchelf $vm_packages"
+aging_packages="$run_packages libfaketime pebble"
 entry_packages="$run_packages bind9 bind9-dnsutils openssl socat"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
 rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"
@@ -28,7 +29,7 @@ queue_packages="busybox-static redis-server python3-minimal python3-redis python
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
-[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|story|test|machine|bench|entry|quorums|rabbitmq|arm64|guestbook|queue|site …"
+[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|story|test|machine|bench|aging|entry|quorums|rabbitmq|arm64|guestbook|queue|site …"
 for group in "$@"; do
   case $group in
     build) need_deno=yes ;;
@@ -37,6 +38,7 @@ for group in "$@"; do
     test) packages+=" $test_packages" need_deno=yes need_proto=yes ;;
     machine) packages+=" $machine_packages" need_deno=yes ;;
     bench) packages+=" $bench_packages" need_deno=yes ;;
+    aging) packages+=" $aging_packages" need_deno=yes ;;
     entry) packages+=" $entry_packages" need_deno=yes ;;
     quorums) packages+=" $quorums_packages" need_deno=yes ;;
     rabbitmq) packages+=" $rabbitmq_packages" need_deno=yes ;;

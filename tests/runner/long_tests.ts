@@ -10,6 +10,7 @@ const DIR = "tests/long";
 
 /** Commands that install what some long tests need beyond the packages of the gate, by the first part of their names. */
 const PREPARATIONS = new Map([
+  ["aging", ["tools/setup.sh", "aging"]],
   ["certificates", ["tools/later-pebble.sh"]],
   ["entry", ["tools/setup.sh", "entry"]],
   ["quorums", ["tools/setup.sh", "quorums"]],

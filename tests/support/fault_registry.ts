@@ -53,6 +53,8 @@ export type RegistryAuth =
   };
 
 export interface FaultRegistryOptions {
+  /** Where it listens; a free port of the loopback address by default. */
+  address?: { hostname: string; port: number };
   auth?: RegistryAuth;
   /** Returns the fault of a request; undefined for a normal response. */
   fault?: (request: RegistryRequest) => Fault | undefined;
@@ -107,11 +109,11 @@ export class FaultRegistry implements AsyncDisposable {
   constructor(options: FaultRegistryOptions) {
     this.#auth = options.auth;
     this.fault = options.fault ?? (() => undefined);
-    const address = { hostname: "127.0.0.1", port: 0 };
+    const address = options.address ?? { hostname: "127.0.0.1", port: 0 };
     this.#listener = options.tls
       ? Deno.listenTls({ ...address, ...options.tls, alpnProtocols: ["http/1.1"] })
       : Deno.listen(address);
-    this.host = `127.0.0.1:${(this.#listener.addr as Deno.NetAddr).port}`;
+    this.host = `${address.hostname}:${(this.#listener.addr as Deno.NetAddr).port}`;
     this.baseUrl = `${options.tls ? "https" : "http"}://${this.host}`;
     this.#accepting = this.#accept();
   }

@@ -36,11 +36,19 @@ export class Pebble implements AsyncDisposable {
   static async create({ address, lifetimeSeconds }: PebbleOptions): Promise<Pebble> {
     const dir = await Deno.makeTempDir({ prefix: "hc-pebble-" });
     const key = makeKey();
-    const [notBefore, notAfter] = [-DAY_MS, DAY_MS].map((ms) => new Date(Date.now() + ms));
+    const [notBefore, notAfter] = [-DAY_MS, 365 * DAY_MS].map((ms) => new Date(Date.now() + ms));
     const certificate = makeCertificate({ key, names: [address, LETS_ENCRYPT], notBefore, notAfter });
     await Deno.writeTextFile(`${dir}/cert.pem`, pem("CERTIFICATE", certificate));
     await Deno.writeTextFile(`${dir}/key.pem`, pem("PRIVATE KEY", key));
     await Deno.writeTextFile(`${dir}/resolv.conf`, `nameserver ${address}\n`);
+    const pebble = new Pebble(dir, address);
+    await pebble.configure(lifetimeSeconds);
+    return pebble;
+  }
+
+  /** Sets {@linkcode PebbleOptions.lifetimeSeconds} for the next start. */
+  async configure(lifetimeSeconds: number | undefined): Promise<void> {
+    const { dir, address } = this;
     const pebble = {
       listenAddress: `${address}:${PORT}`,
       managementListenAddress: `${address}:${MANAGEMENT_PORT}`,
@@ -51,7 +59,6 @@ export class Pebble implements AsyncDisposable {
       certificateValidityPeriod: lifetimeSeconds,
     };
     await Deno.writeTextFile(`${dir}/pebble.json`, JSON.stringify({ pebble }));
-    return new Pebble(dir, address);
   }
 
   /** Flags with which an agent uses this authority. */

@@ -71,7 +71,7 @@ import type { Certificates } from "../../network/certificates/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { Settings } from "../settings/mod.ts";
-import { resolveDomains } from "./domain_addresses.ts";
+import { domainsOf, resolveDomains } from "./domain_addresses.ts";
 import { addRefusals, type RefusalsOptions } from "./refusals.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { imagesOf, mountedImages } from "../../spec/mounted_images.ts";
@@ -235,7 +235,7 @@ export class ClusterCheck {
       ...omissions,
       ...folders,
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
-        .filter(({ subject }) => workloads.some(({ request }) => request.domains.includes(subject))),
+        .filter(({ subject }) => domainsOf(workloads).has(subject)),
       ...visitorFindings({ ...snapshot, workloads }),
       ...firewalls.sort(compareFindings),
     ];

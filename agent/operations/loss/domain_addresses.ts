@@ -13,20 +13,23 @@ export async function resolveDomains(
   { workloads }: Pick<Snapshot, "workloads">,
   { network, signal }: { network: Pick<DomainNetwork, "resolve">; signal: AbortSignal },
 ): Promise<DomainAddresses[]> {
-  const domains = new Set(
-    workloads.flatMap((
-      { request },
-    ) => [...request.domains, ...request.routing?.routes.map(({ domain }) => domain) ?? []]).filter((name) =>
-      name !== "" && !name.startsWith("*")
-    ),
-  );
+  const domains = [...domainsOf(workloads)].filter((name) => name !== "" && !name.startsWith("*"));
   using scope = new AbortScope([signal], { timeoutMs: RESOLVE_MS });
   return await Promise.all(
-    [...domains].sort().slice(0, MAX_RESOLVED_DOMAINS).map(async (domain) => {
+    domains.sort().slice(0, MAX_RESOLVED_DOMAINS).map(async (domain) => {
       const [ipv4, ipv6] = await Promise.all(
         (["A", "AAAA"] as const).map((type) => network.resolve(domain, type, scope.signal).catch(() => [])),
       );
       return { domain, ipv4, ipv6 };
     }),
+  );
+}
+
+/** Returns the domains of these workloads and their routes. */
+export function domainsOf(workloads: Snapshot["workloads"]): Set<string> {
+  return new Set(
+    workloads.flatMap((
+      { request },
+    ) => [...request.domains, ...request.routing?.routes.map(({ domain }) => domain) ?? []]),
   );
 }

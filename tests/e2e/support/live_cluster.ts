@@ -11,6 +11,8 @@ export interface LiveClusterOptions {
   flagsOf?: (i: number) => readonly string[];
   /** Returns the directory with the programs of QEMU for a node, from `storageDaemonDir` or `laterQemuDir`. */
   qemuDirOf?: (index: number) => string;
+  /** Returns the data directory of an agent, by index; one within its own directory by default. */
+  dataDirOf?: (i: number) => string;
   /** Whether all agents have a higher priority. */
   isUrgent?: LiveAgentOptions["isUrgent"];
   /** Command that runs each agent; none by default. */
@@ -54,6 +56,7 @@ export class LiveCluster implements AsyncDisposable {
           isUrgent: options.isUrgent,
           wrapper: options.wrapper,
           bundle: typeof options.bundle === "function" ? options.bundle(i) : options.bundle,
+          dataDir: options.dataDirOf?.(i),
           qemuDir: options.qemuDirOf?.(i),
           flags: [
             ...["--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...join],
