@@ -12,6 +12,7 @@ import type { AppStore } from "../scheduling/apps/app_store.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
+import type { OffsiteBackups } from "../storage/backups/restorer.ts";
 import type { GroupFitness } from "../storage/mirrors/fit_nodes.ts";
 import type { StorageWing } from "../storage/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
@@ -26,6 +27,7 @@ interface ClusterWings {
   network: NetworkWing;
   storage: StorageWing;
   scheduling: SchedulingWing;
+  operations: { offsite: OffsiteBackups };
 }
 
 /**
@@ -105,6 +107,10 @@ export class LaterWings {
     this.#require("wings").scheduling.moves.mover.move(id, { to: "", signal });
   readonly fitness: GroupFitness = {
     ofGroup: (members, asked) => this.#require("wings").scheduling.placement.fitness.ofGroup(members, asked),
+  };
+  readonly offsite: OffsiteBackups = {
+    volumeTimes: (signal) => this.#require("wings").operations.offsite.volumeTimes(signal),
+    openBackup: (volume, choice) => this.#require("wings").operations.offsite.openBackup(volume, choice),
   };
   readonly apiPin = async () => await (await this.#require("api")).pin();
   readonly createLogin = async (_request: unknown, context: HandlerContext) =>

@@ -191,7 +191,7 @@ export async function startNode(
     discovery,
     entry: network.entry,
   });
-  openOperations(node, {
+  const operations = openOperations(node, {
     ...machine,
     cluster,
     manager,
@@ -214,7 +214,7 @@ export async function startNode(
     }),
   );
   const tokens = openAccess(node, { cluster, audit });
-  later.opened.wings = { cluster, network, storage, scheduling };
+  later.opened.wings = { cluster, network, storage, scheduling, operations };
 
   // 4. Connect the wings with the cluster, and join it.
   servePeers(node, { cluster, audit });

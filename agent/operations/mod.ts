@@ -27,6 +27,7 @@ import { openHistory } from "./history/mod.ts";
 import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
+import type { Offsite } from "./offsite/offsite.ts";
 import { openRemoval } from "./removal/mod.ts";
 import { Settings } from "./settings/mod.ts";
 
@@ -49,7 +50,7 @@ export interface OperationsOptions
 }
 
 /** Opens the features of this wing. No other wing calls them. */
-export function openOperations(node: NodeContext, options: OperationsOptions): void {
+export function openOperations(node: NodeContext, options: OperationsOptions): { offsite: Offsite } {
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
@@ -200,4 +201,5 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   );
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
+  return { offsite };
 }

@@ -138,7 +138,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & Pick<ClusterVolumesOptions, "coveredFolders">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
-  later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move" | "fitness"> & {
+  later: Pick<NodeBackupsOptions, "scopesOf" | "offsite"> & Pick<MirrorsOptions, "move" | "fitness"> & {
     onChange(): void;
   };
 }
@@ -202,6 +202,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     volumes,
     registers,
     scopesOf: later.scopesOf,
+    offsite: later.offsite,
     registry,
     log,
   }));

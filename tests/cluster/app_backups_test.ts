@@ -6,6 +6,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
+import { RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { decodeLabels, type WorkloadRecord } from "../../agent/workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
@@ -173,6 +174,18 @@ Deno.test("an application is backed up as of one moment, and restored in place",
 
   await t.step("the periodic backup after a restore is a moment of all volumes", async () => {
     await until("there is a second moment", async () => (await moments()).length === 2);
+  });
+
+  await t.step("a restore point is lost with one of its volumes, and no older one stands in", async () => {
+    const [{ id }] = n3.running.volumeRecords.holders(FILES);
+    for (const { identity } of [n1, n3]) {
+      const store = n2.running.network.client(RepositoryService, identity.nodeId);
+      for (const { repository, backups } of (await store.listCatalogs({ volume: id })).catalogs) {
+        await store.changeCatalog({ repository, lost: [backups.at(-1)!.snapshot] });
+      }
+    }
+    assert.match((await cli("backups", application)).out, /^TIME.*\n[^(]*\n.*\(lost\).*\n$/);
+    await assert.rejects(apps.restore({ application }), /its backup of \S+ is damaged; --at takes/);
   });
 
   await t.step("the settings of deploy outlast a rollback, until they are turned off", async () => {

@@ -484,7 +484,10 @@ async function commit(
   const saved = create(SavedClusterSchema, content);
   const parts = new Set([...saved.volumes, ...saved.images].map(({ snapshot }) => snapshot));
   const earlier = snapshots.filter((each) => parts.has(each.id) && tagOf(each, "backup") !== label);
-  const backup = { label, atMs: Number(saved.atMs), isComplete: saved.problems.length === 0 };
+  const volumesAtMs = new Map(
+    saved.volumes.filter(({ snapshot }) => snapshot !== "").map(({ id, atMs }) => [id, Number(atMs)]),
+  );
+  const backup = { label, volumesAtMs, atMs: Number(saved.atMs), isComplete: saved.problems.length === 0 };
   await repository.writeCluster(saved, clusterTags(backup, earlier.map(({ id }) => id)));
   return { label, saved };
 }

@@ -16,15 +16,8 @@ import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
 import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
-import {
-  backupsIn,
-  type ClusterSnapshot,
-  indexAsOf,
-  isPartOf,
-  newestMark,
-  type Snapshot,
-  tagOf,
-} from "./snapshots.ts";
+import { backupsIn, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
+import { indexAsOf } from "../../storage/backups/catalog.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
@@ -150,10 +143,20 @@ export class Offsite {
   /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found`, and the errors of the target. */
   async openBackup(
     volume: BackedUpVolume,
-    { atMs, signal }: BackupChoice,
+    { atMs, isExact, signal }: BackupChoice & { isExact?: boolean },
   ): Promise<Omit<Restore, "register">> {
     await using repository = await this.#open(volume.name, signal);
-    return await this.#openBackup(volume, { repository, snapshots: await repository.list(), atMs });
+    const backup = await this.#openBackup(volume, { repository, snapshots: await repository.list(), atMs });
+    if (isExact && backup.atMs !== atMs) throw notRestored(volume.name, "that offsite backup is gone");
+    return backup;
+  }
+
+  /** Returns for each backup, oldest first, the times of its volumes' data by their ids. Throws the errors of the target. */
+  async volumeTimes(signal: AbortSignal): Promise<ReadonlyMap<string, number>[]> {
+    const { dir, containerdNamespace, offsiteRecords } = this.#options;
+    const { target } = offsiteRecords.required("list the offsite backups");
+    await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
+    return backupsIn(await repository.list()).map(({ volumesAtMs }) => volumesAtMs);
   }
 
   /**
@@ -214,15 +217,11 @@ export class Offsite {
     { repository, snapshots, atMs = Infinity }: BackupSearch,
   ): Promise<SavedVolume> {
     const own = snapshots.filter((snapshot) => tagOf(snapshot, "id") === id);
-    const backups = backupsIn(snapshots).filter((backup) => own.some((each) => isPartOf(each, backup)));
-    const read = async (backup: ClusterSnapshot | undefined) =>
-      backup &&
-      (await repository.readCluster(backup.id)).volumes.find((each) =>
-        each.id === id && each.snapshot !== "" && each.atMs <= atMs
-      );
-    // A backup has the time of its youngest data, so this volume can be old enough in the next one too.
-    const last = indexAsOf(backups, atMs);
-    const saved = await read(backups[last + 1]) ?? await read(backups[last]);
+    const backups = backupsIn(snapshots)
+      .filter((backup) => backup.volumesAtMs.has(id) && own.some((each) => isPartOf(each, backup)))
+      .map((backup) => ({ ...backup, atMs: backup.volumesAtMs.get(id)! }));
+    const backup = backups[indexAsOf(backups, atMs)];
+    const saved = backup && (await repository.readCluster(backup.id)).volumes.find((each) => each.id === id);
     if (saved === undefined) {
       const tooYoung = `all its offsite backups are newer; "offsite status --json" lists the times`;
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);

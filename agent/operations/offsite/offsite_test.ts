@@ -8,13 +8,13 @@ import {
   backupsIn,
   clusterTags,
   expiredSnapshots,
-  indexAsOf,
   markTags,
   newestMark,
   nextLabel,
   parseSnapshots,
   type Snapshot,
 } from "./snapshots.ts";
+import { indexAsOf } from "../../storage/backups/catalog.ts";
 import { checkTarget, parseTargetAddress } from "./target.ts";
 
 const DAY_MS = 86_400_000;
@@ -30,7 +30,7 @@ const S3 = {
 function backup(label: string, { atMs = 0, isComplete = true, uses = [] as string[] } = {}): Snapshot[] {
   return [
     { id: `${label}-volume`, tags: ["volume=db", `backup=${label}`] },
-    { id: `${label}-cluster`, tags: clusterTags({ label, atMs, isComplete }, uses) },
+    { id: `${label}-cluster`, tags: clusterTags({ label, atMs, isComplete, volumesAtMs: new Map() }, uses) },
   ];
 }
 

@@ -26,7 +26,8 @@ import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
-import { backupsIn, type ClusterSnapshot, indexAsOf, newestMark, type Snapshot } from "./snapshots.ts";
+import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
+import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
 
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */

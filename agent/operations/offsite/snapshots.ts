@@ -6,7 +6,7 @@
  * | `mark`, `generation=G`, `owner=ID` | none; the mark of the highest generation names the cluster that may write |
  * | `volume=NAME`, `id=ID`, `backup=G.N` | the files of a volume |
  * | `image=DIGEST`, `backup=G.N` | an image |
- * | `cluster`, `backup=G.N`, `at=MS`, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
+ * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
  *
  * All but those of volumes also have `format=VERSION`.
  *
@@ -45,6 +45,8 @@ export interface ClusterSnapshot {
   isComplete: boolean;
   /** Short ids of the snapshots of earlier backups that it includes. */
   uses: ReadonlySet<string>;
+  /** Time of each volume's data, by its id. */
+  volumesAtMs: ReadonlyMap<string, number>;
 }
 
 /** Parses the output of `restic snapshots --json`. Throws a SyntaxError for other text. */
@@ -73,11 +75,12 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
 
 /** Returns the tags for the description of a backup. `earlier` are the ids of the snapshots of earlier backups that it includes. */
 export function clusterTags(
-  { label, atMs, isComplete }: Pick<ClusterSnapshot, "label" | "atMs" | "isComplete">,
+  { label, atMs, isComplete, volumesAtMs }: Omit<ClusterSnapshot, "id" | "uses">,
   earlier: readonly string[],
 ): string[] {
   const uses = earlier.map((id) => `uses=${id.slice(0, SHORT_ID)}`);
-  return ["cluster", `backup=${label}`, `at=${atMs}`, ...isComplete ? [] : ["incomplete"], ...uses];
+  const data = Array.from(volumesAtMs, ([id, atMs]) => `data=${id}@${atMs}`);
+  return ["cluster", `backup=${label}`, `at=${atMs}`, ...isComplete ? [] : ["incomplete"], ...data, ...uses];
 }
 
 /** Returns the backups, oldest first. */
@@ -87,19 +90,13 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
     label: tagOf(snapshot, "backup") ?? "",
     atMs: Number(tagOf(snapshot, "at")),
     isComplete: !snapshot.tags.includes("incomplete"),
+    volumesAtMs: new Map(snapshot.tags.flatMap((tag) => {
+      const match = /^data=(.+)@([0-9]{1,15})$/.exec(tag);
+      return match === null ? [] : [[match[1], Number(match[2])] as const];
+    })),
     uses: new Set(snapshot.tags.flatMap((tag) => /^uses=(.+)/.exec(tag)?.[1] ?? [])),
   })).filter(({ label, atMs }) => isLabel(label) && Number.isSafeInteger(atMs))
     .sort((a, b) => compareLabels(a.label, b.label) || (a.id < b.id ? -1 : 1));
-}
-
-/**
- * Returns the index of the backup to restore for a time, or of the last one for Infinity; -1 if all are newer. It is the nearest by time, not
- * the last that fits: a clock that was behind has given later data a time that always fits.
- */
-export function indexAsOf(backups: readonly Pick<ClusterSnapshot, "atMs">[], atMs: number): number {
-  if (atMs === Infinity) return backups.length - 1;
-  const times = backups.map((each) => each.atMs);
-  return times.lastIndexOf(Math.max(...times.filter((each) => each <= atMs)));
 }
 
 export function isLabel(text: string): boolean {

@@ -1,7 +1,13 @@
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { Backups } from "../../storage/backups/backups.ts";
 import type { InPlaceRestores } from "../../storage/backups/in_place_restores.ts";
-import { type RestorePoint, restorePointsOf } from "../../storage/backups/catalog.ts";
+import type { OffsiteBackups } from "../../storage/backups/restorer.ts";
+import {
+  indexAsOf,
+  offsiteRestorePoints,
+  type RestorePoint,
+  restorePointsOf,
+} from "../../storage/backups/catalog.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
@@ -32,7 +38,8 @@ export interface AppBackupsOptions {
   backups: Pick<Backups, "lead" | "isOnlyOffsite">;
   inPlace: Pick<InPlaceRestores, "lead">;
   repositories: Pick<VolumeRepositories, "catalogs">;
-  backupRecords: Pick<BackupRecords, "places">;
+  backupRecords: Pick<BackupRecords, "places" | "hasOffsiteTarget">;
+  offsite: Pick<OffsiteBackups, "volumeTimes">;
   registers: Pick<Registers, "records" | "read">;
   volumes: Pick<NodeVolumes, "restores">;
 }
@@ -49,6 +56,12 @@ export interface AppRestore {
   problems: string[];
 }
 
+/** Whether restore points come from the offsite target, or else from the nodes. */
+interface Source {
+  isOffsite: boolean;
+  signal: AbortSignal;
+}
+
 /** Backs up and restores all volumes of an application as of one moment. All methods throw `not-found` for an unknown application. */
 export class AppBackups {
   readonly #options: AppBackupsOptions;
@@ -60,6 +73,10 @@ export class AppBackups {
   /** See {@linkcode Backups.isOnlyOffsite}. */
   get isOnlyOffsite(): boolean {
     return this.#options.backups.isOnlyOffsite;
+  }
+
+  get hasOffsiteTarget(): boolean {
+    return this.#options.backupRecords.hasOffsiteTarget;
   }
 
   /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
@@ -88,23 +105,23 @@ export class AppBackups {
   }
 
   /**
-   * Returns the usable restore points, with the names of their volumes, oldest first. `unreachable` has a sentence for each
+   * Returns the restore points, with the names of their volumes, oldest first. `unreachable` has a sentence for each
    * volume of which no backup can be reached.
    */
   async list(
     name: string,
-    signal: AbortSignal,
+    source: Source,
   ): Promise<{ restorePoints: RestorePoint[]; unreachable: string[] }> {
-    return await this.#restorePoints(this.#volumes(name), signal);
+    return await this.#restorePoints(this.#volumes(name), source);
   }
 
   /**
    * Puts the volumes back to the newest restore point up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
-   * `precondition` during a rollout or while another application uses a covered folder, and `unavailable` if a node that it needs is unreachable.
+   * `precondition` if it is lost, during a rollout or while another application uses a covered folder, and `unavailable` if a node that it needs is unreachable.
    */
   async restore(
     name: string,
-    { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; client?: Principal; signal: AbortSignal },
+    { atMs = Infinity, isOffsite, ...options }: OnBehalf & Source & { atMs?: number; client?: Principal },
   ): Promise<AppRestore> {
     const { store, locks, inPlace } = this.#options;
     const { signal } = options;
@@ -118,20 +135,30 @@ export class AppBackups {
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") {
         throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
       }
-      const { restorePoints, unreachable } = await this.#restorePoints(all, signal);
-      if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0]);
-      const restorePoint = restorePoints.findLast((each) => each.atMs <= atMs);
-      if (restorePoint === undefined && this.isOnlyOffsite) {
-        const ways = '"hypercore cp --at" fetches files from them, and "hypercore offsite restore" a volume';
-        throw refusal(action, "not-found", `${ONLY_OFFSITE}; ${ways}`);
-      }
+      const { restorePoints, unreachable } = await this.#restorePoints(all, { isOffsite, signal });
+      const otherWay = this.hasOffsiteTarget && !isOffsite ? "; --offsite takes an offsite backup" : "";
+      if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0] + otherWay);
+      const restorePoint = restorePoints[indexAsOf(restorePoints, atMs)];
       if (restorePoint === undefined) {
-        throw refusal(action, "not-found", noRestorePoint(name, restorePoints.at(0)));
+        throw refusal(
+          action,
+          "not-found",
+          noRestorePoint(name, { oldest: restorePoints.at(0), isOffsite }) + otherWay,
+        );
+      }
+      if (restorePoint.isLost) {
+        const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
+          `--at takes another one of "hypercore backups ${name}"`;
+        throw refusal(action, "precondition", reason + otherWay);
       }
       const chosen = all.filter(({ name }) => restorePoint.volumes.includes(name));
       this.#requireNoSharers(name, { volumes: restorePoint.volumes, action });
       const holders = Object.fromEntries(chosen.map(({ id, nodeId }) => [id, nodeId]));
-      const { keptAs, problems } = await inPlace.lead(holders, { atMs: restorePoint.atMs, signal });
+      const { keptAs, problems } = await inPlace.lead(holders, {
+        atMs: restorePoint.atMs,
+        isOffsite,
+        signal,
+      });
       await this.#read(chosen);
       return {
         atMs: restorePoint.atMs,
@@ -192,7 +219,22 @@ export class AppBackups {
     return Promise.all(known.map(async (register) => (await registers.read(register)).value));
   }
 
-  async #restorePoints(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
+  async #restorePoints(
+    volumes: readonly UsedVolume[],
+    { isOffsite, signal }: Source,
+  ): ReturnType<AppBackups["list"]> {
+    const { restorePoints, unreachable = [] } = isOffsite
+      ? { restorePoints: offsiteRestorePoints(volumes, await this.#options.offsite.volumeTimes(signal)) }
+      : await this.#onNodes(volumes, signal);
+    const named = restorePoints.map((restorePoint) => ({
+      ...restorePoint,
+      volumes: volumes.filter(({ id }) => restorePoint.volumes.includes(id)).map(({ name }) => name),
+    }));
+    return { restorePoints: named, unreachable };
+  }
+
+  /** Returns the restore points on nodes, with the ids of their volumes. */
+  async #onNodes(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
     const unreachable: string[] = [];
     const { repositories, backupRecords } = this.#options;
     const hasPlans = volumes.some(({ plan }) => plan !== undefined);
@@ -204,15 +246,23 @@ export class AppBackups {
           `the backups of volume "${name}" are on ${places}, which cannot be reached; ${WAY_OUT}`,
         );
       }
-      const backups = catalogs.flatMap(({ place, catalog }) =>
-        catalog.backups.map(({ atMs, volumes }) => ({ atMs: Number(atMs), volumes, node: place.nodeName }))
-      );
-      return { id, createdAtMs, isRequired: plan !== undefined || !hasPlans, backups };
+      const listed = (kind: "backups" | "lost") =>
+        catalogs.flatMap(({ place, catalog }) =>
+          catalog[kind].map(({ atMs, volumes }) => ({ atMs: Number(atMs), volumes, node: place.nodeName }))
+        );
+      return {
+        id,
+        createdAtMs,
+        isRequired: plan !== undefined || !hasPlans,
+        backups: listed("backups"),
+        lost: listed("lost"),
+      };
     }));
-    const restorePoints = restorePointsOf(histories).map((restorePoint) => ({
-      ...restorePoint,
-      volumes: volumes.filter(({ id }) => restorePoint.volumes.includes(id)).map(({ name }) => name),
-    }));
+    const intact = new Map(restorePointsOf(histories).map((each) => [each.atMs, each]));
+    const restorePoints = restorePointsOf(
+      histories.map((each) => ({ ...each, backups: [...each.backups, ...each.lost] })),
+    )
+      .map((each) => intact.get(each.atMs) ?? { ...each, isLost: true });
     return { restorePoints, unreachable: unreachable.sort() };
   }
 
@@ -251,9 +301,14 @@ export class AppBackups {
   }
 }
 
-function noRestorePoint(name: string, oldest: RestorePoint | undefined): string {
+function noRestorePoint(
+  name: string,
+  { oldest, isOffsite }: { oldest?: RestorePoint; isOffsite: boolean },
+): string {
+  const kind = isOffsite ? "offsite backup" : "backup";
   return oldest === undefined
-    ? `it has no backup of its volumes from a single point in time; "hypercore backup ${name}" makes one`
-    : `its oldest backup is from ${new Date(oldest.atMs).toISOString()}; ` +
-      `"hypercore backups ${name}" lists them`;
+    ? `it has no ${kind} of its volumes from a single point in time; ` +
+      `"hypercore ${isOffsite ? "offsite backup" : `backup ${name}`}" makes one`
+    : `its oldest ${kind} is from ${new Date(oldest.atMs).toISOString()}; ` +
+      `"hypercore backups ${name}${isOffsite ? " --offsite" : ""}" lists them`;
 }

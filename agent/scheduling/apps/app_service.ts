@@ -53,7 +53,7 @@ export interface AppServiceOptions {
   homes: AppHomes;
   backups: Pick<
     AppBackups,
-    "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "coveredFolders"
+    "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "hasOffsiteTarget" | "coveredFolders"
   >;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
@@ -235,19 +235,21 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       const { folders, warnings, ...restorePoint } = await backups.backUp(application, signal);
       return { moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) }, folders, warnings };
     },
-    async listBackups({ application }, { signal }) {
-      const { restorePoints, unreachable } = await backups.list(application, signal);
+    async listBackups({ application, offsite }, { signal }) {
+      const { restorePoints, unreachable } = await backups.list(application, { isOffsite: offsite, signal });
       return {
         moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })),
         unreachable,
         isOnlyOffsite: backups.isOnlyOffsite,
+        hasOffsiteTarget: backups.hasOffsiteTarget,
         coveredFolders: backups.coveredFolders(application),
       };
     },
-    async restore({ application, atMs }, context) {
+    async restore({ application, atMs, offsite }, context) {
       const restored = await backups.restore(application, {
         ...optionsOf(context),
         atMs: Number(atMs) || undefined,
+        isOffsite: offsite,
       });
       return { ...restored, atMs: BigInt(restored.atMs) };
     },

@@ -278,6 +278,7 @@ export function openApps(options: AppsOptions): Apps {
       core,
       backups,
       inPlace,
+      offsite: options.backups.offsite,
       repositories,
       backupRecords,
       registers,

@@ -20,6 +20,16 @@ export function newestBackup(
   );
 }
 
+/**
+ * Returns the index of the backup to restore for a time, or of the last one for Infinity; -1 if all are newer. It is the nearest by time, not
+ * the last that fits: a clock that was behind has given later data a time that always fits.
+ */
+export function indexAsOf(backups: readonly { atMs: number | bigint }[], atMs: number): number {
+  if (atMs === Infinity) return backups.length - 1;
+  const times = backups.map((each) => Number(each.atMs));
+  return times.lastIndexOf(Math.max(...times.filter((each) => each <= atMs)));
+}
+
 /** Reports whether `backups` has every snapshot of `others`. */
 export function includesAll(backups: readonly Backup[], others: readonly Backup[]): boolean {
   const known = new Set(backups.map(({ snapshot }) => snapshot));
@@ -87,6 +97,8 @@ export interface RestorePoint {
   volumes: string[];
   /** Names of the nodes that store these backups. */
   nodes: string[];
+  /** Whether it cannot be restored, because a disk has damaged one of them. */
+  isLost?: boolean;
 }
 
 /** Returns the restore points of an application, oldest first. Omits backups that were interrupted, or cover only some of its volumes. */
@@ -101,6 +113,27 @@ export function restorePointsOf(histories: readonly VolumeHistory[]): RestorePoi
     const nodes = [...new Set(backups.map(({ node }) => node))].sort();
     return isWhole ? { atMs, volumes: [...found], nodes } : [];
   }).sort((a, b) => a.atMs - b.atMs);
+}
+
+/**
+ * Returns the restore points of an application among offsite backups, in the order in which they were made. Each backup has the times of
+ * its volumes' data by their ids. It counts if those of the application are all the same, and none is missing that existed then.
+ */
+export function offsiteRestorePoints(
+  volumes: readonly Pick<VolumeHistory, "id" | "createdAtMs">[],
+  backups: readonly ReadonlyMap<string, number>[],
+): RestorePoint[] {
+  const points = new Map<number, RestorePoint>();
+  for (const times of backups) {
+    const ids = volumes.map(({ id }) => id).filter((id) => times.has(id));
+    const atMs = times.get(ids[0]);
+    if (atMs === undefined) continue;
+    const isWhole = volumes.every(({ id, createdAtMs }) =>
+      times.has(id) ? times.get(id) === atMs : createdAtMs > atMs
+    );
+    if (isWhole) points.set(atMs, { atMs, volumes: ids, nodes: [] });
+  }
+  return [...points.values()];
 }
 
 /** The retention policy that applies after a backup of several volumes. */

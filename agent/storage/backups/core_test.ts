@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { BackupSchedule } from "./backups.ts";
-import { commonTimes, expiredBackups, expiredSnapshots, newestBackup, restorePointsOf } from "./catalog.ts";
+import {
+  commonTimes,
+  expiredBackups,
+  expiredSnapshots,
+  newestBackup,
+  offsiteRestorePoints,
+  restorePointsOf,
+} from "./catalog.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS, REPLACE_PLACE_MS } from "./limits.ts";
 import { choosePlaces } from "./volume_repositories.ts";
 
@@ -161,4 +168,16 @@ Deno.test("retention removes a restore point from all its volumes or from none",
   for (let i = 0; i < 2; i++) add(["db"], ["db", "files"]);
   assert.equal(backUp("db", "files"), "1,3,4,5,6,7 / 1,7", "interrupted backups do not count");
   assert.equal(backUp("db", "files"), "7,8 / 7,8");
+});
+
+Deno.test("an offsite backup is a restore point if it has all volumes as of one time", () => {
+  const volumes = [{ id: "a", createdAtMs: 0 }, { id: "b", createdAtMs: 15 }];
+  const backups: Record<string, number>[] = [{}, { a: 10 }, { a: 20 }, { a: 30, b: 30, other: 31 }, {
+    a: 30,
+    b: 30,
+  }, { a: 40, b: 30 }];
+  assert.deepEqual(offsiteRestorePoints(volumes, backups.map((each) => new Map(Object.entries(each)))), [
+    { atMs: 10, volumes: ["a"], nodes: [] },
+    { atMs: 30, volumes: ["a", "b"], nodes: [] },
+  ]);
 });

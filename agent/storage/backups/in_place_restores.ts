@@ -12,7 +12,7 @@ import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
 import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
-import type { Restorer } from "./restorer.ts";
+import type { OffsiteBackups, Restorer } from "./restorer.ts";
 import type { Offer } from "../volumes/core/restore_steps.ts";
 
 /** First and longest delay before a holder repeats a failed step, milliseconds. */
@@ -29,6 +29,7 @@ export interface InPlaceRestoresOptions {
   copies: { readonly mirrors?: Pick<MirroredVolumes, "awaitCopies"> };
   volumeRecords: Pick<VolumeRecords, "get">;
   restorer: Pick<Restorer, "open">;
+  offsite: Pick<OffsiteBackups, "openBackup">;
   backups: Pick<Backups, "whileLocked" | "restored">;
   connect: Connect;
   log: Log;
@@ -78,9 +79,12 @@ export class InPlaceRestores implements AsyncDisposable {
    */
   async lead(
     holders: Record<string, string>,
-    { atMs, signal }: { atMs: number; signal: AbortSignal },
+    { atMs, isOffsite, signal }: { atMs: number; isOffsite?: boolean; signal: AbortSignal },
   ): Promise<RestoredInPlace> {
-    const order = { case: "restore" as const, value: { id: randomId(), atMs: BigInt(atMs), holders } };
+    const order = {
+      case: "restore" as const,
+      value: { id: randomId(), atMs: BigInt(atMs), holders, isOffsite },
+    };
     const tasks = new Map(Object.values(holders).map((nodeId) => [nodeId, { order }]));
     let round = 0;
     const onRound = (next: number) => round = next;
@@ -137,7 +141,11 @@ export class InPlaceRestores implements AsyncDisposable {
       await barrier();
       const restores: Restore[] = [];
       for (const register of registers) {
-        restores.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });
+        const choice = { atMs, isExact: true, signal };
+        const backup = task.isOffsite
+          ? this.#options.offsite.openBackup(register, choice)
+          : restorer.open(register, choice);
+        restores.push({ register, ...await backup });
       }
       await replacements.check(restores);
       await barrier();

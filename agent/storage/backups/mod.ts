@@ -33,7 +33,7 @@ import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_no
 import { repositoryService } from "./repository_service.ts";
 import { BACKUPS_DIR, RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
-import { Restorer } from "./restorer.ts";
+import { type OffsiteBackups, Restorer } from "./restorer.ts";
 import { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Name of the directory with restic's cache, in the data directory. */
@@ -69,6 +69,7 @@ export interface NodeBackupsOptions {
   registers: Registers;
   /** Returns the volumes that are backed up together with those of a workload. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
+  offsite: OffsiteBackups;
   registry: Registry;
   log: Log;
 }
@@ -81,6 +82,7 @@ export interface NodeBackups extends Feature {
   backups: Backups;
   custody: BackupCustody;
   restorer: Restorer;
+  offsite: OffsiteBackups;
   inPlace: InPlaceRestores;
   /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
@@ -166,6 +168,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     copies: volumes.copies,
     volumeRecords,
     restorer,
+    offsite: options.offsite,
     backups,
     connect,
     log,
@@ -179,6 +182,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     backups,
     custody,
     restorer,
+    offsite: options.offsite,
     inPlace,
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {

@@ -58,13 +58,14 @@ export class RepositoryNodes {
     { signal }: CallOptions,
   ): Promise<BackupCatalog> {
     if (this.#isSelf(nodeId)) return checked(await this.#options.repositoryStore.change(repository, change));
-    const { added, removed = [], lost = [], healed = [], prunedAtMs = 0 } = change;
+    const { added, removed = [], lost = [], healed = [], prunedAtMs = 0, isSuspect } = change;
     const request = {
       repository,
       added,
       removed: [...removed],
       lost: [...lost],
       healed: [...healed],
+      isSuspect,
       prunedAtMs: BigInt(prunedAtMs),
     };
     return checked((await this.#client(nodeId).changeCatalog(request, { signal })).catalog!);

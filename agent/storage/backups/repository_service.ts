@@ -33,12 +33,13 @@ export function repositoryService(
       catalogs: await store.catalogs(volume),
       clockMs: BigInt(Date.now()),
     }),
-    async changeCatalog({ repository, added, removed, prunedAtMs, lost, healed }) {
+    async changeCatalog({ repository, added, removed, prunedAtMs, lost, healed, isSuspect }) {
       const change = {
         added,
         removed,
         lost,
         healed,
+        isSuspect,
         ...(prunedAtMs !== 0n && { prunedAtMs: Number(prunedAtMs) }),
       };
       return { catalog: await store.change(repository, change) };
@@ -109,7 +110,17 @@ export async function fetchRepository(
   }
   using operation = beginCopy(repository);
   const files = remoteFiles(network, from, repository);
-  await mirrorRepository(store, { catalog, files, onProgress: operation.report }, signal);
+  await mirrorRepository(store, { catalog, files, onProgress: operation.report }, signal).catch(
+    async (error) => {
+      // A file does not match its name.
+      if (error instanceof RuntimeError && error.code === "invalid") {
+        await network.client(RepositoryService, from).changeCatalog({ repository, isSuspect: true }, {
+          signal,
+        });
+      }
+      throw error;
+    },
+  );
 }
 
 /** Returns access to the files of a repository on another node. */

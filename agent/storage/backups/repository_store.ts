@@ -53,6 +53,8 @@ export interface CatalogChange {
   /** Ids of the snapshots whose backups count as lost from now on, and of those that do not. */
   lost?: readonly string[];
   healed?: readonly string[];
+  /** Makes all files due to be read back. */
+  isSuspect?: boolean;
 }
 
 /**
@@ -97,7 +99,7 @@ export class RepositoryStore {
    */
   async change(
     repository: string,
-    { added, removed = [], prunedAtMs, lost = [], healed = [] }: CatalogChange,
+    { added, removed = [], prunedAtMs, lost = [], healed = [], isSuspect }: CatalogChange,
   ): Promise<BackupCatalog> {
     for (const name of removed) parseFileName({ type: "snapshots", name });
     return await this.#lock.run(repository, async () => {
@@ -120,11 +122,14 @@ export class RepositoryStore {
         new Set(healed),
       );
       left.sort((a, b) => Number(a.atMs - b.atMs));
+      const reading = catalog.reading ?? firstReading();
+      // An I/O error must have its day to pass.
+      const isAllDue = isSuspect && reading.unreadable.length === 0;
       const changed = create(BackupCatalogSchema, {
         ...catalog,
         backups: left.filter(({ snapshot }) => !marked.has(snapshot)),
         lost: left.filter(({ snapshot }) => marked.has(snapshot)),
-        reading: catalog.reading ?? firstReading(),
+        reading: isAllDue ? { ...reading, readAtMs: 0n } : reading,
         prunedAtMs: prunedAtMs === undefined ? catalog.prunedAtMs : BigInt(prunedAtMs),
       });
       if (!equals(BackupCatalogSchema, catalog, changed)) await this.#save(changed);

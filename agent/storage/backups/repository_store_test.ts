@@ -51,6 +51,16 @@ Deno.test("a torn or damaged upload leaves a repository unchanged, and no backup
     assert.deepEqual(await Array.fromAsync(copy.files(REPOSITORY).list("snapshots")), [two]);
     const { reading } = await copy.catalog(REPOSITORY);
     assert.deepEqual(await copy.catalogs("pg"), [{ ...catalog, reading }]);
+    await Deno.writeTextFile(`${copy.dir}/${REPOSITORY}/snapshots/${two.name}`, "tow");
+    const damaged = async () =>
+      (await copy.readBack(REPOSITORY, {
+        isFull: false,
+        nowMs: Date.now(),
+        signal: new AbortController().signal,
+      })).reading!.damaged;
+    assert.deepEqual(await damaged(), [], "nothing is due");
+    await copy.change(REPOSITORY, { isSuspect: true });
+    assert.deepEqual(await damaged(), [two.name]);
     await copy.remove(REPOSITORY);
     assert.deepEqual(await copy.catalogs(), []);
   } finally {

@@ -5,10 +5,9 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
 import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
-import { newestBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
-import type { ReadableSnapshot, Restic } from "./restic.ts";
-import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
+import { type ReadableSnapshot, type Restic, ResticError } from "./restic.ts";
+import type { VolumeRepositories } from "./volume_repositories.ts";
 import { wantsImage } from "../volumes/core/mirroring.ts";
 
 export interface RestorerOptions {
@@ -16,7 +15,7 @@ export interface RestorerOptions {
   backupRecords: BackupRecords;
   registers: Pick<Registers, "records" | "read">;
   volumes: Pick<NodeVolumes, "create" | "restores" | "operations">;
-  repositoryNodes: Pick<RepositoryNodes, "files">;
+  repositoryNodes: Pick<RepositoryNodes, "files" | "change">;
   restic: Restic;
 }
 
@@ -31,6 +30,13 @@ export interface RestoreOptions {
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
   newName?: string;
   signal: AbortSignal;
+}
+
+/** What restores need from the offsite backups. Both methods throw the errors of the target, and `not-found` if none is set. */
+export interface OffsiteBackups {
+  /** Returns for each backup, oldest first, the times of its volumes' data by their ids, milliseconds since the epoch. */
+  volumeTimes(signal: AbortSignal): Promise<ReadonlyMap<string, number>[]>;
+  openBackup: Restorer["open"];
 }
 
 /** A volume that was created from a backup. */
@@ -67,25 +73,41 @@ export class Restorer {
     return { name, atMs };
   }
 
-  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */
+  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none, and `precondition` if it is lost. */
   async open(
     volume: BackedUpVolume,
     { atMs, isExact, signal }: Omit<RestoreOptions, "newName">,
   ): Promise<Omit<Restore, "register">> {
     const { restic, repositoryNodes } = this.#options;
     await restic.require();
-    const { place, backup: { snapshot, workload, target, ...backup }, key, newestMs } = await this.#find(
-      volume,
-      {
-        atMs,
-        signal,
-      },
-    );
+    const { place, backup: { snapshot, workload, target, ...backup }, key, newestMs, isLost } = await this
+      .#find(
+        volume,
+        {
+          atMs,
+          signal,
+        },
+      );
+    if (isLost) {
+      const reason = `its backup of ${
+        new Date(Number(backup.atMs)).toISOString()
+      } is damaged; --at takes an earlier one`;
+      throw new RuntimeError("precondition", `Cannot restore volume "${volume.name}": ${reason}`);
+    }
     if (isExact && Number(backup.atMs) !== atMs) {
       throw new RuntimeError("not-found", `Cannot restore volume "${volume.name}": that backup is gone`);
     }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
-    const sizeBytes = await restic.sizeOf(snapshot, run);
+    const suspect = async (error: unknown): Promise<never> => {
+      if (error instanceof ResticError) {
+        await repositoryNodes.change(place.nodeId, { repository: key.repository, isSuspect: true }, {
+          signal,
+        })
+          .catch(() => {}); // the node has failed, which `error` reports
+      }
+      throw error;
+    };
+    const sizeBytes = await restic.sizeOf(snapshot, run).catch(suspect);
     const fill = async (dir: string, failed?: AbortSignal) => {
       using scope = new AbortScope([signal, failed]);
       using operation = this.#options.volumes.operations.begin(volume.name, {
@@ -97,12 +119,12 @@ export class Restorer {
         target: dir,
         onProgress: operation.report,
         signal: scope.signal,
-      });
+      }).catch(suspect);
     };
     return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
   }
 
-  /** Finds the backup of a volume, given by name or id, to read single files. Throws like {@linkcode findBackedUp}. */
+  /** Finds the backup of a volume, given by name or id, to read single files, also if it has lost others. Throws like {@linkcode findBackedUp}. */
   async openSnapshot(
     nameOrId: string,
     choice: Pick<RestoreOptions, "atMs" | "signal">,
@@ -127,14 +149,13 @@ export class Restorer {
     const key = backupRecords.key(id);
     if (key === undefined) throw refuse("it has no backups");
     const catalogs = await repositories.catalogs(id, signal);
-    const newestOf = ({ catalog }: StoredCatalog) => newestBackup(catalog, atMs);
-    const [newest] = catalogs.toSorted((a, b) =>
-      Number((newestOf(b)?.atMs ?? 0n) - (newestOf(a)?.atMs ?? 0n))
-    );
-    const backup = newest && newestOf(newest);
-    const newestMs = Math.max(...timesIn(catalogs));
-    if (backup !== undefined) return { place: newest.place, backup, key, newestMs };
-    if (catalogs.some(({ catalog }) => catalog.backups.length > 0)) {
+    const stored = catalogs.flatMap(({ place, catalog: { backups, lost } }) => [
+      ...backups.map((backup) => ({ place, backup, isLost: false })),
+      ...lost.map((backup) => ({ place, backup, isLost: true })),
+    ]).sort((a, b) => Number(b.backup.atMs - a.backup.atMs) || Number(a.isLost) - Number(b.isLost));
+    const found = stored.find(({ backup }) => backup.atMs <= atMs);
+    if (found !== undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
+    if (stored.length > 0) {
       throw refuse("all its backups are newer than that time");
     }
     const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
@@ -142,8 +163,4 @@ export class Restorer {
       places === "" ? "it has no backups" : `its backups are on ${places}, which cannot be reached`,
     );
   }
-}
-
-function timesIn(catalogs: readonly StoredCatalog[]): number[] {
-  return catalogs.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
 }

@@ -7,8 +7,9 @@ import { Restorer, type RestorerOptions } from "./restorer.ts";
 const { signal } = new AbortController();
 
 /** Returns a restorer that reaches backups of these times. */
-function restorerOf(times: readonly number[]): Restorer {
-  const catalog = { backups: times.map((atMs) => ({ atMs: BigInt(atMs) })) };
+function restorerOf(times: readonly number[], lost: readonly number[] = []): Restorer {
+  const backupAt = (atMs: number) => ({ atMs: BigInt(atMs) });
+  const catalog = { backups: times.map(backupAt), lost: lost.map(backupAt) };
   return new Restorer(fake<RestorerOptions>({
     repositories: { catalogs: () => Promise.resolve([{ place: {}, catalog }]) },
     backupRecords: { key: () => ({}) },
@@ -41,10 +42,11 @@ Deno.test("a register knows which backups have data that restores have replaced"
   assert.deepEqual(replaced, [20_000, 40_000]);
 });
 
-Deno.test("no older backup stands in for a chosen one whose node has failed since", async () => {
+Deno.test("no older backup stands in for a chosen one that is gone or damaged", async () => {
   const open = (options: { atMs: number; isExact?: boolean }) =>
-    restorerOf([10, 20]).open({ id: "1", name: "pg" }, { ...options, signal });
+    restorerOf([10, 20], [20, 40]).open({ id: "1", name: "pg" }, { ...options, signal });
   assert.equal((await open({ atMs: 30 })).atMs, 20);
   assert.equal((await open({ atMs: 20, isExact: true })).atMs, 20);
   await assert.rejects(open({ atMs: 30, isExact: true }), /"pg": that backup is gone/);
+  await assert.rejects(open({ atMs: 50 }), /its backup of \S+040Z is damaged/);
 });

@@ -321,8 +321,11 @@ export class VolumeRepositories {
     if (lost.length > 0) return;
     try {
       if (prunedAtMs !== 0n) {
+        const snapshots = await Array.fromAsync(files.list("snapshots", signal));
+        // A mirror may return a snapshot that is missing, so its data must stay.
+        if (!backups.every(({ snapshot }) => snapshots.some(({ name }) => name === snapshot))) return;
         // Snapshots of interrupted backups.
-        for await (const file of files.list("snapshots", signal)) {
+        for (const file of snapshots) {
           if (!backups.some(({ snapshot }) => snapshot === file.name)) await files.remove(file, signal);
         }
         await restic.run(["prune"], { ...open, signal });

@@ -1,4 +1,5 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
+import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -11,7 +12,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { resolveApplication } from "../project.ts";
 
-type Options = ClientOptions & { json?: true };
+type Options = ClientOptions & { json?: true; offsite?: true; at?: number };
 
 /** Runs `hypercore backup APP`. */
 export async function backup(given: string | undefined, options: Options, io: Io): Promise<number> {
@@ -38,15 +39,15 @@ export async function backup(given: string | undefined, options: Options, io: Io
 /** Runs `hypercore backups APP`. Prints its restore points, oldest first. */
 export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
-  const { moments, unreachable } = await call((apps, call) => apps.listBackups({ application }, call), {
+  const { moments, unreachable, offsite } = await restorePoints(application, {
     action: `Cannot list the backups of "${application}"`,
     options,
     io,
   });
-  const rows = moments.map(({ atMs, volumes, nodes }) => [
+  const rows = moments.map(({ atMs, volumes, nodes, isLost }) => [
     formatTime(atMs),
     formatAge(Date.now() - Number(atMs)),
-    nodes.join(", "),
+    offsite ? "offsite" : `${nodes.join(", ")}${isLost ? " (lost)" : ""}`,
     someOf(volumes),
   ]);
   await io.out(
@@ -61,7 +62,7 @@ export async function backups(given: string | undefined, options: Options, io: I
 /** Runs `hypercore restore APP`. Fails also if the data is restored, but a service does not serve with it. */
 export async function restore(
   given: string | undefined,
-  options: Options & { at?: number; yes?: true },
+  options: Options & { yes?: true },
   io: Io,
 ): Promise<number> {
   const application = await resolveApplication(given, { options, io });
@@ -86,7 +87,9 @@ export async function restore(
       }`
     ),
     ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
-    `${application} is restored as of ${at}; acknowledge with: hypercore acknowledge ${application}`,
+    `${application} is restored as of ${at}${
+      request.offsite ? ", from an offsite backup" : ""
+    }; acknowledge with: hypercore acknowledge ${application}`,
     ...folders.map((path) =>
       `a shell in ${path} needs "cd ." now; services keep their images and settings until the next "hypercore up"`
     ),
@@ -102,17 +105,17 @@ export async function restore(
 }
 
 /** Asks before a restore replaces covered folders. Returns these, and the request for the restore point that the user has seen. */
-async function confirmRestore(application: string, options: Options & { at?: number; yes?: true }, io: Io) {
+async function confirmRestore(application: string, options: Options & { yes?: true }, io: Io) {
   const action = `Cannot restore "${application}"`;
-  const { moments, coveredFolders } = await call((apps, call) => apps.listBackups({ application }, call), {
+  const { moments, coveredFolders, offsite } = await restorePoints(application, {
     action,
     options,
     io,
   });
-  const moment = moments.findLast(({ atMs }) => atMs <= (options.at || Infinity));
+  const moment = moments[indexAsOf(moments, options.at || Infinity)];
   const folders = moment?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
   if (moment === undefined || folders.length === 0) {
-    return { application, atMs: BigInt(options.at ?? 0), folders };
+    return { application, atMs: BigInt(options.at ?? 0), offsite, folders };
   }
   await io.err(formatLines([
     `All files in ${folders.join(", ")} go back to ${
@@ -126,7 +129,24 @@ async function confirmRestore(application: string, options: Options & { at?: num
     }
     if (!await isConfirmed("Continue?", io)) throw new CommandError(`${action}: nothing was changed`);
   }
-  return { application, atMs: moment.atMs, folders };
+  return { application, atMs: moment.atMs, offsite, folders };
+}
+
+/** Lists the restore points on the nodes. Lists the offsite ones instead on request, on a single machine, or if no other is old enough. */
+function restorePoints(application: string, context: { action: string; options: Options; io: Io }) {
+  const { options } = context;
+  const fits = ({ atMs }: AppMoment) => atMs <= (options.at || Infinity);
+  return call(async (apps, call) => {
+    const list = async (offsite: boolean) => ({
+      ...await apps.listBackups({ application, offsite }, call),
+      offsite,
+    });
+    const first = await list(options.offsite ?? false);
+    if (first.offsite || !first.hasOffsiteTarget || first.unreachable.length > 0) return first;
+    if (first.moments.some(fits) && !first.isOnlyOffsite) return first;
+    const second = await list(true);
+    return second.moments.some(fits) || first.moments.length === 0 ? second : first;
+  }, context);
 }
 
 /** Runs `hypercore acknowledge APP`. Prints the names of the volumes whose restore was announced. */
@@ -152,6 +172,6 @@ async function call<T>(
     .catch(api.failure(action, interrupt));
 }
 
-function restorePointJson({ atMs, volumes, nodes }: AppMoment) {
-  return { at: formatTime(atMs), volumes, nodes };
+function restorePointJson({ atMs, volumes, nodes, isLost }: AppMoment) {
+  return { at: formatTime(atMs), volumes, nodes, ...isLost && { isLost } };
 }

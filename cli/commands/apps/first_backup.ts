@@ -22,7 +22,9 @@ export async function takeFirstBackup(
   try {
     const { moments, unreachable, isOnlyOffsite } = await client.listBackups({ application });
     if (isOnlyOffsite) return await notes.print([{ kind: "warning", text: ONLY_OFFSITE }]);
-    const exists = moments.some((moment) => volumes.every((name) => moment.volumes.includes(name)));
+    const exists = moments.some((moment) =>
+      !moment.isLost && volumes.every((name) => moment.volumes.includes(name))
+    );
     // A deployment must be possible while the node with the backups is down.
     if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
   } catch (error) {

@@ -295,18 +295,14 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
       (text) => parsePlace(text) ?? parseName(text),
     ))
     .addOption(onlyFlag(parsed("--at <time>", "files of the newest backup up to this time", parseBackupTime)))
-    .addOption(onlyFlag(new Option("--offsite", "files of an offsite backup")))
+    .addOption(onlyFlag(new Option("--offsite", "offsite backups (default: if the nodes have none)")))
     .addOption(jsonOption())
     .action(async (subject, options) => {
       if (typeof subject === "object") {
         const { listBackupFiles } = await import("../workloads/backup_files.ts");
         return finish(await listBackupFiles(subject, options, io));
       }
-      if (options.at !== undefined || options.offsite) {
-        throw new UsageError(
-          '--at and --offsite need a path, such as web:/data; "offsite status --json" lists the offsite backups',
-        );
-      }
+      if (options.at !== undefined) throw new UsageError("--at needs a path, such as web:/data");
       finish(await (await load()).backups(subject, options, io));
     });
   command("restore", "restore the volumes of an application from a backup; the replaced data is kept")
@@ -315,6 +311,7 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
         parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
       ),
     )
+    .addOption(onlyFlag(new Option("--offsite", "take an offsite backup (default: if the nodes have none)")))
     .addOption(onlyFlag(new Option("-y, --yes", "replace covered folders without asking")))
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
   command("acknowledge", "dismiss the notice that an application was restored")

@@ -38,6 +38,11 @@ export function AppBackups({ application }: { application: string }) {
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
       </p>)}
+      {value?.hasOffsiteTarget && (
+        <p>
+          <code>hypercore backups {application} --offsite</code> lists its offsite backups.
+        </p>
+      )}
       <ol class="revisions">
         {value?.moments.toReversed().map((moment) => (
           <RestorePoint
@@ -53,7 +58,7 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, moment: { atMs, volumes, nodes }, folders }: {
+  { application, moment: { atMs, volumes, nodes, isLost }, folders }: {
     application: string;
     moment: AppMoment;
     folders: string[];
@@ -65,27 +70,29 @@ function RestorePoint(
       <div class="head">
         <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
         <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
-        <ActionButton
-          label="Restore"
-          isDestructive
-          title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
-          confirm={`Restore ${application}`}
-          run={async (_form, { signal }) => {
-            const done = await api.apps.restore({ application, atMs }, { signal });
-            return [
-              `${application} was restored from the backup of ` +
-              `${new Date(Number(done.atMs)).toLocaleString()}`,
-              ...done.problems,
-              ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
-              ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
-            ].join("; ");
-          }}
-        >
-          {folders.length > 0 && (
-            <p>All files in {folders.join(", ")} go back, also Compose files, .env and .git.</p>
-          )}
-          <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
-        </ActionButton>
+        {isLost ? <span class="problem">Lost to a damaged file</span> : (
+          <ActionButton
+            label="Restore"
+            isDestructive
+            title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
+            confirm={`Restore ${application}`}
+            run={async (_form, { signal }) => {
+              const done = await api.apps.restore({ application, atMs }, { signal });
+              return [
+                `${application} was restored from the backup of ` +
+                `${new Date(Number(done.atMs)).toLocaleString()}`,
+                ...done.problems,
+                ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
+                ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
+              ].join("; ");
+            }}
+          >
+            {folders.length > 0 && (
+              <p>All files in {folders.join(", ")} go back, also Compose files, .env and .git.</p>
+            )}
+            <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
+          </ActionButton>
+        )}
       </div>
     </li>
   );

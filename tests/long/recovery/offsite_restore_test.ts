@@ -1,0 +1,56 @@
+/** Restores an application in place from an offsite target, with real restic. `make test-long NAME=recovery` runs it. */
+import assert from "node:assert/strict";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { clientOf, startNodes, untilRecordsAgree } from "../../cluster/nodes.ts";
+import { startTarget } from "../../support/offsite_targets.ts";
+
+for (const names of [["n1"], ["n1", "n2"]]) {
+  Deno.test(`an application on ${names.join(" and ")} is restored from offsite backups`, async () => {
+    await using target = await startTarget("folder");
+    const nowMs = Date.now();
+    await using cluster = await startNodes(names, () => ({ parts: { scheduleClock: () => nowMs } }));
+    const { nodes } = cluster;
+    const run = async (line: string, expectedCode = 0) => {
+      const { code, out, err } = await runCli([
+        ...line.split(" "),
+        "--api",
+        `127.0.0.1:${nodes[0].running.apiAddress.port}`,
+      ]);
+      assert.equal(code, expectedCode, out + err);
+      return out || err;
+    };
+    for (const { engine } of nodes) engine.onExec = withoutShell();
+    const services = names.map((name) => ({
+      name,
+      template: {
+        imageRef: "web:1",
+        memory: 64,
+        health: { test: ["CMD", "true"] },
+        constraints: [`node.name=${name}`],
+        mounts: [{ type: "volume", source: `shop_${name}`, target: "/data" }],
+      },
+    }));
+    await Array.fromAsync(clientOf(nodes[0], AppService).deploy({ application: { name: "shop", services } }));
+    const dirs = nodes.map(({ dataDir, name }) => `${dataDir}/volumes/shop_${name}/data`);
+    for (const dir of dirs) await Deno.mkdir(dir, { recursive: true });
+    const write = (text: string) => dirs.forEach((dir) => Deno.writeTextFileSync(`${dir}/text`, text));
+    const assertHas = (text: string) =>
+      dirs.forEach((dir) => assert.equal(Deno.readTextFileSync(`${dir}/text`), text));
+
+    await run(`offsite set ${target.url}`);
+    await untilRecordsAgree(nodes);
+    assert.match(await run("restore shop", 1), /no offsite backup .* "hypercore offsite backup" makes one/);
+    for (const text of ["one", "two"]) {
+      write(text);
+      await run("offsite backup");
+    }
+    write("three");
+    assert.match(await run("restore shop"), /kept as shop_n1-[^]*from an offsite backup/);
+    assertHas("two");
+    const [{ at }] = JSON.parse(await run("backups shop --offsite --json"));
+    await run(`restore shop --offsite --at ${at}`);
+    assertHas("one");
+  });
+}
