@@ -134,7 +134,8 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.sees(new RegExp(`${dead.name} could not be asked[^]*db.1 ${heir.name}\\s+opened the ledger`));
     await accessible(page, "an application in trouble");
     await view(page, "Cluster", /is down: [^\n]*1 service is switching[^]*the switch needs no help/);
-    assert.doesNotMatch(await page.text(), /"db" is down|unreachable/);
+    // A forecast, which may have arrived by now, advises to "bring an unreachable one back".
+    assert.doesNotMatch(await page.text(), /"db" is down|unreachable(?! one back)/);
     await n1.ok("exec", "ledger/db", "touch", "/tmp/up");
     await page.sees(
       /ledger_data has 1 of 2 copies[^]*Incidents[^]*ledger\/db\s+down for (?!.*so far)/,
