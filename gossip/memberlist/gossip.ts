@@ -114,8 +114,14 @@ export class Gossiper {
   }
 
   #round(): void {
-    const { table } = this.#ctx;
-    for (const node of table.pick(this.#fanout(), (candidate) => this.#hears(candidate))) {
+    const { table, config } = this.#ctx;
+    const fanout = this.#fanout();
+    const nodes = table.pick(fanout, (candidate) => this.#hears(candidate));
+    if (nodes.length === 0) return;
+    // A small cluster has too few nodes to catch up with a backlog, unless each gets several packets.
+    const packets = fanout > config.gossipNodes ? fanout : nodes.length;
+    for (let i = 0; i < packets; i++) {
+      const node = nodes[i % nodes.length];
       const messages: Uint8Array[] = [];
       this.#pick({ overhead: PART_OVERHEAD, limit: this.#budget() }, messages);
       if (messages.length === 0) return;

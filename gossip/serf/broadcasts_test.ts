@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { SerfType } from "../codec/serf_messages.ts";
 import { NO_BYTES } from "../codec/text.ts";
 import { MessageType } from "../codec/types.ts";
+import { BACKLOG } from "../memberlist/gossip.ts";
 import { Bench } from "../testing.ts";
 import { MAX_SENT_TO_ALL, MIN_SENT_TO_ALL } from "./broadcasts.ts";
 import { CLOCK_SYNC_INTERVAL } from "./queries.ts";
@@ -91,4 +92,14 @@ Deno.test("a restarted member answers those whose clocks direct queries have lef
   bench.advance(100);
   ask(5, "later", "n0");
   assert.deepEqual(receivers("later"), ["n0"]);
+});
+
+Deno.test("two members keep up with ten large events a second", () => {
+  const { bench, cores } = cluster(2);
+  for (let i = 0; i < 600; i++) {
+    cores[0].userEvent(bench.nowMs, "state", new Uint8Array(450), { coalesce: false });
+    bench.settle();
+    bench.advance(100);
+  }
+  for (const { sizes } of cores) assert.ok(sizes.eventQueue < 2 * BACKLOG, `${sizes.eventQueue} are queued`);
 });
