@@ -72,6 +72,7 @@ export class FifoWriter implements Disposable {
     this.#pendingBytes += data.length;
     await new Promise((resolve) => this.#socket.write(data, resolve));
     this.#pendingBytes -= data.length;
+    this.#closeIfEnded();
   }
 
   /** Closes this end once all pending data is written. */
@@ -80,8 +81,13 @@ export class FifoWriter implements Disposable {
     this.#closed = true;
     return new Promise((resolve) => {
       this.#socket.once("close", () => resolve());
-      this.#socket.end(() => this.#socket.destroy());
+      this.#closeIfEnded();
     });
+  }
+
+  /** Replaces `socket.end`, because Deno never frees a socket that is destroyed during its shutdown. */
+  #closeIfEnded(): void {
+    if (this.#closed && this.#pendingBytes === 0) this.#socket.destroy();
   }
 
   [Symbol.dispose](): void {
