@@ -13,6 +13,7 @@ const PREPARATIONS = new Map([
   ["aging", ["tools/setup.sh", "aging"]],
   ["certificates", ["tools/later-pebble.sh"]],
   ["entry", ["tools/setup.sh", "entry"]],
+  ["node", ["tools/setup.sh", "aging"]],
   ["quorums", ["tools/setup.sh", "quorums"]],
   ["rabbitmq", ["tools/setup.sh", "rabbitmq"]],
   ["updates", ["tools/setup.sh", "updates"]],

@@ -34,7 +34,9 @@ export async function measureInside<T>(agent: LiveAgent, script: URL, args: stri
 }
 
 /** Returns the memory of an agent after garbage collection, bytes. The agent must run with an inspector. */
-export function collectedHeap(agent: LiveAgent): Promise<{ heapUsed: number; external: number }> {
+export function collectedHeap(
+  agent: LiveAgent,
+): Promise<{ heapUsed: number; code: number; external: number }> {
   return measureInside(agent, new URL("heap_inside.ts", import.meta.url));
 }
 

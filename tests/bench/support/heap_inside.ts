@@ -2,7 +2,7 @@ import { INSPECTOR_PORT } from "../../e2e/support/live_agent.ts";
 
 /**
  * Triggers garbage collection in an agent with an inspector from within its network, and prints the remaining
- * JavaScript heap and external memory in bytes.
+ * JavaScript heap, the part of it that is machine code or bytecode, and external memory in bytes.
  */
 
 /** Number of collections: objects released by finalizers are freed only by the next one. */
@@ -25,6 +25,11 @@ const call = (method: string, params = {}) =>
 await call("HeapProfiler.enable");
 for (let i = 0; i < COLLECTIONS; i++) await call("HeapProfiler.collectGarbage");
 await call("HeapProfiler.disable");
-const expression = "(({ heapUsed, external }) => JSON.stringify({ heapUsed, external }))(Deno.memoryUsage())";
+const expression = `JSON.stringify({
+  code: process.getBuiltinModule("v8").getHeapSpaceStatistics()
+    .filter((space) => /^(code|trusted)_/.test(space.space_name))
+    .reduce((sum, space) => sum + space.space_used_size, 0),
+  ...Deno.memoryUsage(),
+})`;
 console.log((await call("Runtime.evaluate", { expression })).result.value);
 socket.close();

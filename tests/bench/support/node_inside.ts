@@ -2,7 +2,7 @@ import { BenchApi } from "./agent.ts";
 
 /**
  * Sends requests to an agent from within its network. The third argument is the task: `fill COUNT` and `cycle COUNT LANES` print
- * the ids of the spawned workloads as JSON, `replace COUNT` those of a replica with a volume and its successors, `list COUNT`,
+ * the ids of the spawned workloads as JSON, `list COUNT`,
  * `stats COUNT` and `spawns COUNT RUNTIME` the milliseconds of each call; `empty` stops all workloads.
  */
 
@@ -61,15 +61,6 @@ switch (task) {
       output.push(id);
       await api.stop(id);
     });
-    break;
-  case "replace":
-    for (let i = 0; i <= Number(count); i++) {
-      await api.deploy("shop", `${i}`);
-      type Listed = { id: string; sourceRequest?: { replica?: unknown } };
-      const { states } = await api.call<{ states: { workloads: Listed[] }[] }>("List", {});
-      output.push(states[0].workloads.find(({ sourceRequest }) => sourceRequest?.replica)!.id);
-    }
-    await api.remove("shop");
     break;
   default:
     throw new Error(`Cannot do "${task}": no such task`);

@@ -17,6 +17,8 @@ export interface LiveClusterOptions {
   isUrgent?: LiveAgentOptions["isUrgent"];
   /** Command that runs each agent; none by default. */
   wrapper?: LiveAgentOptions["wrapper"];
+  /** Whether each agent has an inspector. */
+  inspector?: LiveAgentOptions["inspector"];
   /** Properties of an agent's network link, by index; absent means an ideal one. */
   cableOf?: (i: number) => WireOptions | undefined;
   /** Number of hosts without an agent, which follow those of the agents in {@linkcode LiveCluster.lan}; none by default. */
@@ -55,6 +57,7 @@ export class LiveCluster implements AsyncDisposable {
           name: `n${i + 1}`,
           isUrgent: options.isUrgent,
           wrapper: options.wrapper,
+          inspector: options.inspector,
           bundle: typeof options.bundle === "function" ? options.bundle(i) : options.bundle,
           dataDir: options.dataDirOf?.(i),
           qemuDir: options.qemuDirOf?.(i),

@@ -1,27 +1,40 @@
+import { AUDIT_FILE } from "../../../agent/api/audit/audit_log.ts";
+import { PROOFS_DIR } from "../../../agent/trust/proof/log.ts";
 import { median } from "../../bench/support/stats.ts";
+import { type Sample, sum } from "./sample.ts";
+
+/** Paths in the data directory that keep the past, up to an age or a size. */
+const HISTORY = [
+  "logs",
+  "ended-logs",
+  PROOFS_DIR,
+  AUDIT_FILE,
+  "history",
+  "cluster/records",
+  "containerd/containerd.log",
+];
+
+interface Measure {
+  of: (sample: Sample) => number;
+  /** Growth from the third quarter of a run to the last one that counts as flat. */
+  tolerance: number;
+  /** Whether a restart of the agent resets it. */
+  isOfProcess: boolean;
+}
 
 /**
- * What is measured of a node, with the growth from the third quarter of a run to the last one that counts as flat. A restart of the
- * agent resets those that belong to its process.
+ * Nothing expires within two hours, so the tolerances leave room for what a quarter's 30 deploys add by design. That this growth ends
+ * is shown by tests/long/node/leak_test.ts, in which months pass.
  */
-const MEASURES = {
-  /** Of the whole process, with the proxy's workers and what the C library retains. */
-  residentMiB: { tolerance: 16, isOfProcess: true },
-  /** Objects and buffers of the main thread, after a garbage collection. */
-  heapMiB: { tolerance: 2, isOfProcess: true },
-  descriptors: { tolerance: 4, isOfProcess: true },
-  /** Data and state directories, without volumes and without the next measure. */
-  diskMiB: { tolerance: 1, isOfProcess: false },
-  /** Logs, proofs and the journal of records. They grow by design, up to limits that a run does not reach. */
-  historyMiB: { tolerance: 4, isOfProcess: false },
+const MEASURES: Record<string, Measure> = {
+  residentMiB: { of: (sample) => sample.residentMiB, tolerance: 16, isOfProcess: true },
+  heapKiB: { of: (sample) => sample.heapBytes / 1_024, tolerance: 30 * 16, isOfProcess: true },
+  descriptors: { of: (sample) => sample.descriptors, tolerance: 4, isOfProcess: true },
+  diskMiB: { of: (sample) => usedMiB(sample, { isHistory: false }), tolerance: 1, isOfProcess: false },
+  historyMiB: { of: (sample) => usedMiB(sample, { isHistory: true }), tolerance: 4, isOfProcess: false },
 };
 /** Fewest samples of a node with which the median of a quarter ignores an outlier. */
 export const MIN_SAMPLES = 12;
-
-type Measure = keyof typeof MEASURES;
-
-/** What a node uses at one moment. `pid` is that of its agent. */
-export type Sample = { node: string; pid: number } & Record<Measure, number>;
 
 /** Result of {@linkcode judgeFlatness}, as lines of text. A run is flat if it has no `problems`. */
 export interface Verdict {
@@ -46,11 +59,9 @@ export function judgeFlatness(samples: readonly Sample[]): Verdict {
       continue;
     }
     const quarters = [all.slice(-2 * count, -count), all.slice(-count)];
-    for (const [measure, { tolerance, isOfProcess }] of Object.entries(MEASURES)) {
+    for (const [measure, { of, tolerance, isOfProcess }] of Object.entries(MEASURES)) {
       if (isOfProcess && !isOneProcess(all)) continue;
-      const [before, after] = quarters.map((quarter) =>
-        median(quarter.map((each) => each[measure as Measure]))
-      );
+      const [before, after] = quarters.map((quarter) => median(quarter.map(of)));
       const trend = `${node} ${measure}: ${before.toFixed(1)}, then ${after.toFixed(1)}`;
       verdict.trends.push(trend);
       if (!(after - before <= tolerance)) verdict.problems.push(`${trend}; it may grow by ${tolerance}`);
@@ -61,4 +72,9 @@ export function judgeFlatness(samples: readonly Sample[]): Verdict {
 
 function isOneProcess(samples: readonly Sample[]): boolean {
   return samples.every(({ pid }) => pid === samples[0].pid);
+}
+
+function usedMiB({ diskBytes }: Sample, { isHistory }: { isHistory: boolean }): number {
+  const paths = Object.keys(diskBytes).filter((path) => HISTORY.includes(path) === isHistory);
+  return sum(paths.map((path) => diskBytes[path])) / 2 ** 20;
 }

@@ -1,14 +1,19 @@
 import assert from "node:assert/strict";
-import { judgeFlatness, type Sample } from "./flatness.ts";
+import { judgeFlatness } from "./flatness.ts";
+import type { Sample } from "./sample.ts";
+
+const MIB = 1 << 20;
 
 const STEADY: Sample = {
   node: "n1",
   pid: 7,
   residentMiB: 150,
-  heapMiB: 30,
+  heapBytes: 30 * MIB,
   descriptors: 60,
-  diskMiB: 200,
-  historyMiB: 1,
+  mounts: 8,
+  rules: 400,
+  processes: 15,
+  diskBytes: { containerd: 200 * MIB, history: MIB },
 };
 
 /** Returns a sample for each minute of two hours. */
@@ -22,22 +27,22 @@ function problems(...nodes: Sample[][]): string {
 
 Deno.test("growth in the first half, spikes, cycles and a decline are flat", () => {
   const uneven = samples((minute) => ({
-    heapMiB: Math.min(minute, 60),
+    heapBytes: Math.min(minute, 60) * MIB,
     descriptors: minute > 110 && minute < 115 ? 900 : 60,
-    diskMiB: 200 + minute % 10,
+    diskBytes: { containerd: (200 + minute % 10) * MIB },
     residentMiB: 300 - minute,
   }));
   assert.equal(problems(uneven), "");
 });
 
-Deno.test("a descriptor for each fault, or 100 KiB for each deploy, is a leak", () => {
+Deno.test("a descriptor for each fault, or 20 KiB of heap for each deploy, is a leak", () => {
   assert.equal(
     problems(samples((minute) => ({ descriptors: Math.floor(minute / 5) }))),
     "n1 descriptors: 14.0, then 20.0; it may grow by 4",
   );
   assert.match(
-    problems(samples((minute) => ({ heapMiB: minute / 10, diskMiB: minute / 10 }))),
-    /heapMiB.*\n.*diskMiB/,
+    problems(samples((minute) => ({ heapBytes: minute * 20_480, diskBytes: { state: minute * MIB / 10 } }))),
+    /heapKiB.*\n.*diskMiB/,
   );
 });
 
@@ -45,12 +50,12 @@ Deno.test("a restarted agent proves nothing about memory, but its disk counts", 
   const restarted = samples((minute) => ({
     node: "n2",
     pid: Math.floor(minute / 10),
-    heapMiB: minute % 10,
-    diskMiB: minute,
+    heapBytes: minute % 10 * MIB,
+    diskBytes: { state: minute * MIB },
   }));
   assert.match(problems(restarted), /^no agent ran throughout/);
   assert.match(problems(samples(), restarted), /^n2 diskMiB.*$/);
-  assert.doesNotMatch(judgeFlatness(restarted).trends.join(), /heapMiB/);
+  assert.doesNotMatch(judgeFlatness(restarted).trends.join(), /heapKiB/);
 });
 
 Deno.test("too few samples, or unreadable ones, are not flat", () => {

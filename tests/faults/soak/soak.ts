@@ -6,8 +6,8 @@ import { time } from "../history.ts";
 import { type FaultName, FAULTS } from "../faults.ts";
 import { checkCopies, type Roles } from "../mirrors/copies.ts";
 import { nodeName } from "../model.ts";
-import { MIN_SAMPLES, type Sample } from "./flatness.ts";
-import { takeSample } from "./sample.ts";
+import { MIN_SAMPLES } from "./flatness.ts";
+import { type Sample, takeSample } from "./sample.ts";
 import { type Scene, VOLUME } from "./scene.ts";
 import type { Shop } from "./shop.ts";
 
