@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync, globSync, readFileSync, statSync } from "node:fs";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
-import { DAY_MS } from "./clock.ts";
+import { DAY_MS } from "../../support/faked_clock.ts";
 import { DISK_BYTES, type Site, VOLUME } from "./site.ts";
 
 /** Lifetime of the first certificate. Its renewal is due near the end of the first month. */

@@ -13,7 +13,7 @@ import { TestLan } from "../../support/lan.ts";
 import { inNetwork } from "../../support/local_request.ts";
 import { Pebble } from "../../support/pebble.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
-import { DAY_MS, FakedClock } from "./clock.ts";
+import { DAY_MS, FakedClock } from "../../support/faked_clock.ts";
 
 export const DOMAIN = "shop.test";
 export const VOLUME = "shop_data";
