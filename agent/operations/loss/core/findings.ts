@@ -451,7 +451,8 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
 /** Returns the operator's choice if no new copy of a volume has replaced one that was set aside, and still takes its room. */
 function roomDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);
-  if (copies.length >= register.mirroring!.wanted) return undefined;
+  // Without any copy, it is a plain folder that awaits its conversion.
+  if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
   // A long name is shortened.
   const origin = divergedFrom(divergedName(register.name, 0));
   const kept = volumes.map((each) => each.register).find(({ name, holder }) =>

@@ -279,3 +279,11 @@ Deno.test("dead members are reported when they endanger the majority", () => {
   ]);
   assert.equal(statusWith(5, "left"), undefined);
 });
+
+Deno.test("a diverged copy is not blamed while its volume awaits a conversion", () => {
+  const scene = new Scene(3);
+  scene.volume("pg", {}, { mirroring: { ...PLAIN, wanted: 2 } });
+  scene.volume("pg-diverged-20270317-000017");
+  const { remedy } = problemsOf(scene).find(({ text }) => text === "it is not mirrored yet")!;
+  assert.doesNotMatch(remedy, /needs room|min-copies 0/);
+});
