@@ -224,8 +224,8 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
     problems.map(({ status, topic, subject, text }) => `${status} ${topic} ${subject}: ${text}`),
     [
       "warning unreachable n5: it is unreachable",
-      "critical disk n1: 4 % of its disk is free (4096 MiB)",
       "warning programs n2: its mirrored volumes are at risk: mke2fs is missing",
+      "critical disk n1: 4 % of its disk is free (4096 MiB)",
       "warning disk n2: 9 % of its disk is free (9216 MiB)",
       "warning clock n1: its clock is 30s behind the others",
       "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",
