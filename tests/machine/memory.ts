@@ -39,7 +39,7 @@ Deno.test("a full memory on Debian 13 with 1 GB ends only the culprit", async (t
     await site.startServices();
   });
 
-  for (const path of ["one-trip", "two-trip"]) {
+  for (const path of Deno.env.get("VM_PATHS")?.split(" ") ?? ["one-trip", "two-trip"]) {
     await step(t, `${path}: the machine holds the database`, async () => {
       if (path === "two-trip") await installTwoTripDaemon(machine);
       await site.moveDatabase("vm");
