@@ -112,7 +112,7 @@ export function serveVolumes(
         methods: all,
         access: {
           // It can delete unused images.
-checkRoom: { role: "operate" },
+          checkRoom: { role: "operate" },
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },
           remove: changes("operate", "name", "node"),

@@ -289,7 +289,10 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const node = request.node === "" ? undefined : options.view.node(request.node);
       return node === undefined || node.isSelf
         ? local.checkRoom(request, context)
-        : network.client(VolumeService, node.id).checkRoom(request, { signal: context.signal, timeoutMs: RECLAIM_MS });
+        : network.client(VolumeService, node.id).checkRoom(request, {
+          signal: context.signal,
+          timeoutMs: RECLAIM_MS,
+        });
     },
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
