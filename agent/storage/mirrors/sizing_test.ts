@@ -24,7 +24,7 @@ async function grows({ isSnapshotInUse, freeShare }: { isSnapshotInUse: boolean;
     change: () => Promise.resolve(value),
   });
   const context = fake<MirrorContext>({
-    files: { room: () => Promise.resolve({ roomBytes: 2 * sizeBytes }) },
+    files: { reclaim: () => Promise.resolve(), room: () => Promise.resolve({ roomBytes: 2 * sizeBytes }) },
     note: (text: string) => void notes.push(text),
   });
   const level = { total: { bytes: sizeBytes, inodes: 1 }, free: { bytes: freeShare * sizeBytes, inodes: 1 } };
