@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { ipv6Of } from "../../../runtime/network/ipv6/addresses.ts";
+import { STAND_IN_ADDRESS } from "../../../runtime/network/private_address.ts";
 import { assertCutOff, assertReaches, serve } from "../../../runtime/network/testing.ts";
 import { TestHost } from "../../support/host.ts";
 import { TELL_CLIENT } from "../../support/images.ts";
@@ -101,7 +102,10 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
       await cluster.until("it sees the client", async () => (await seen(N1, port)).includes(STRANGER));
     }
     for (const [node, port] of [[N1, ONLY_IPV4], [N2, ONLY_IPV4], [N2, BOTH]] as const) {
-      await cluster.until("it sees a gateway", async () => /\d\.1\b/.test(await seen(node, port)));
+      await cluster.until(
+        "it sees no private address",
+        async () => (await seen(node, port)).includes(STAND_IN_ADDRESS),
+      );
     }
     assert.match(
       (await stranger.run("curl", "-sg", "-H", `Host: ${neighbor}`, `http://[${N1}]:8080/`)).stdout,
