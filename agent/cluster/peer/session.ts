@@ -1,4 +1,5 @@
 import type http2 from "node:http2";
+import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2_link.ts";
 import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
@@ -19,11 +20,17 @@ export const AUTHORITY = "http://node.hypercore.internal";
 export const KEY_GONE = 421;
 
 const { exec, execSync, attach, forwardPort } = WorkloadService.method;
+const { create, restore } = BackupService.method;
 
-/** These calls cannot be repeated, so they outlast a stall of the other node. All others fail with the ping. */
+/**
+ * These calls outlast a stall of the other node, because they cannot be repeated, or take hours and cause its load themselves. All others
+ * fail with the ping.
+ */
 const GRACE = {
   paths: new Set(
-    [exec, execSync, attach, forwardPort].map(({ parent, name }) => `/${parent.typeName}/${name}`),
+    [exec, execSync, attach, forwardPort, create, restore].map(({ parent, name }) =>
+      `/${parent.typeName}/${name}`
+    ),
   ),
   ms: 25_000,
 };
