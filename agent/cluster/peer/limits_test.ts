@@ -3,6 +3,7 @@ import net from "node:net";
 import { once } from "node:events";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
+import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
@@ -169,7 +170,7 @@ Deno.test("an unresponsive peer is detected by pings on both sides", async () =>
   await assert.rejects(a.peers.client(WorkloadService, "b").inspect({}), is("precondition", /inspect/));
 });
 
-Deno.test("commands and connections of users outlast a missed ping, but not a lasting silence", async () => {
+Deno.test("commands, connections and backups of users outlast a missed ping, but not a lasting silence", async () => {
   using time = new FakeTime();
   const cluster = new Cluster();
   let served = 0, failed = 0;
@@ -180,6 +181,7 @@ Deno.test("commands and connections of users outlast a missed ping, but not a la
   await using b = await cluster.start("b", {
     peer: { cordon: hang },
     workloads: { execSync: hang, exec: silence, attach: silence, forwardPort: silence },
+    backups: { create: hang, restore: hang },
   });
   await using wire = await Wire.open(b.address.port);
   await using a = await cluster.start("a", {
@@ -192,10 +194,12 @@ Deno.test("commands and connections of users outlast a missed ping, but not a la
   const streams = [exec, attach, forwardPort].map((call) =>
     Array.fromAsync<unknown>(call(createAsyncIterable([{}])))
   );
-  const [ordinary, ...patient] = [a.peers.client(PeerService, "b").cordon({}), execSync({}), ...streams].map(
+  const { create, restore } = a.peers.client(BackupService, "b");
+  const unary = [execSync({}), create({}), restore({})];
+  const [ordinary, ...patient] = [a.peers.client(PeerService, "b").cordon({}), ...unary, ...streams].map(
     fails,
   );
-  await until("all calls are served", () => served === 5);
+  await until("all calls are served", () => served === 7);
   wire.cut();
   await Promise.all([ordinary, time.tick(100 + ANSWER_MS)]);
   await time.tick(20_000);
@@ -317,6 +321,7 @@ Deno.test("a stopping node drains its calls", async () => {
 interface NodeOptions extends Pick<TestPeerOptions, "limits"> {
   peer?: Peer;
   workloads?: Partial<ServiceImpl<typeof WorkloadService>>;
+  backups?: Partial<ServiceImpl<typeof BackupService>>;
   logs?: (signal: AbortSignal) => AsyncGenerator<{ data: Uint8Array }>;
 }
 
@@ -335,13 +340,17 @@ async function* dataAndSilence(signal: AbortSignal, ended: () => void) {
 class Cluster {
   readonly directory: NonNullable<TestPeerOptions["directory"]> = new Map();
 
-  start(nodeId: string, { peer = {}, workloads = {}, logs, limits }: NodeOptions = {}): Promise<TestPeer> {
+  start(
+    nodeId: string,
+    { peer = {}, workloads = {}, backups = {}, logs, limits }: NodeOptions = {},
+  ): Promise<TestPeer> {
     return startPeer({
       nodeId,
       limits,
       directory: this.directory,
       routes(router) {
         router.service(PeerService, peer);
+        router.service(BackupService, backups);
         router.service(WorkloadService, logs ? { streamLogs: (_, { signal }) => logs(signal) } : workloads);
       },
     });
