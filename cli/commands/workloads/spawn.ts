@@ -1,6 +1,5 @@
 import { create } from "@bufbuild/protobuf";
 import {
-  ClusterService,
   VmSpawnRequestSchema,
   type VmSpawnResponse,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -129,17 +128,8 @@ export async function startWorkload(api: Api, request: SpawnMessage, io: Io): Pr
   if (result === undefined) {
     throw new CommandError(`Cannot spawn "${request.imageRef}": the agent's answer has no id`);
   }
-  if (request.ttlSeconds && !request.dryRun && result.expiresAtMs === 0n) await undoWithoutTtl(api, result);
   for (const warning of result.warnings) await warn(warning, io);
   return result;
-}
-
-/** Removes a workload whose time to live the Go original has ignored. Throws {@linkcode CommandError}. */
-async function undoWithoutTtl(api: Api, { id }: VmSpawnResponse): Promise<never> {
-  const reason = "the agent does not know --ttl; upgrade it";
-  await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS })
-    .catch(api.failure(`Cannot remove workload "${id}", which has no time to live (${reason})`));
-  throw new CommandError(`Cannot keep workload "${id}": ${reason}`);
 }
 
 async function warn(text: string, io: Io): Promise<void> {
