@@ -61,6 +61,8 @@ Deno.test("docs/development/claims.md quotes the README, and names existing test
   }
   const measured = readDocument("docs/development/benchmarks.md");
   for (const [figure] of readme.matchAll(/\| \d[\d.,]* /g)) assert(measured.includes(figure), figure);
+  const [cost] = /^\*\*Each commit waits.*/m.exec(readDocument("README.md"))!;
+  for (const [rate] of cost.matchAll(/(\d+,)?\d{3}/g)) assert(measured.includes(` ${rate} `), rate);
 });
 
 /** Parses a command line without running it, and returns its error, if any. */

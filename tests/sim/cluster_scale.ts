@@ -43,7 +43,7 @@ export function measureAgent({ nodes, workloads }: ScaleOptions): AgentScale {
   const owners = Array.from({ length: nodes }, (_, i) =>
     new OwnState({
       node: { id: idOf(`node-${i}`), name: `node-${i}`, ip: `10.0.${i >> 8}.${i & 255}` },
-      agentVersion: "0.1.0",
+      agentVersion: "0.4.0",
       incarnation: BigInt(EPOCH_MS),
     }));
   const locals = owners.map((_, i) => localState(i, workloads));
@@ -54,7 +54,7 @@ export function measureAgent({ nodes, workloads }: ScaleOptions): AgentScale {
   const heapBefore = heapBytes();
   const core = new ClusterCore({
     node: { id: idOf("node-0"), name: "node-0", ip: "10.0.0.0" },
-    agentVersion: "0.1.0",
+    agentVersion: "0.4.0",
     incarnation: BigInt(EPOCH_MS),
     random: seededRandom(1),
     nowMs: EPOCH_MS,
