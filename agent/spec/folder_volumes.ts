@@ -1,4 +1,4 @@
-/** The volumes of an application's covered folders. See docs/explanations/compose.md. */
+/** The volumes of an application's covered folders. See docs/explanations/files.md. */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";

@@ -1,4 +1,4 @@
-/** The sources of a service's mounts, as the guard of converted mounts compares them. See docs/explanations/compose.md. */
+/** The sources of a service's mounts, as the guard of converted mounts compares them. See docs/explanations/files.md. */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";

@@ -43,7 +43,7 @@ export interface FolderMountsOptions {
 /**
  * Mounts the paths of the node and the parts of volumes that containers request, at each start of a task. A runtime would open them by
  * their paths, which other containers can redirect. So each is opened once here, without following links, and that descriptor is mounted
- * at a path that only root can change. See docs/explanations/compose.md.
+ * at a path that only root can change. See docs/explanations/files.md.
  */
 export class FolderMounts {
   readonly #options: FolderMountsOptions;

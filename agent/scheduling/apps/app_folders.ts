@@ -25,7 +25,7 @@ export interface AppFoldersOptions {
 
 /**
  * Tells which folders an application keeps in volumes, and which it leaves out. The record outlives the application, as
- * the volumes do. Callers hold the application's lock. See docs/explanations/compose.md.
+ * the volumes do. Callers hold the application's lock. See docs/explanations/files.md.
  */
 export class AppFolders {
   readonly #options: AppFoldersOptions;

@@ -271,7 +271,7 @@ function addCapacityOptions(command: Command) {
     .addOption(
       parsed(
         "--failback-after <duration>",
-        "time for which this node must be well and in sync before applications with covered folders here return",
+        "time for which this node must be well and in sync before the services whose home it is return",
         (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
       ).default(300_000, "5m"),
     )

@@ -1,7 +1,7 @@
 /**
  * Keeps services from getting old or empty data instead of a filled volume, or of one that has come from Docker. mount_rules.ts has the
  * rules, and origin_copies.ts records unfinished copies. Only deployments, rollbacks and jobs are checked: what restarts, moves or is
- * recovered does not pass here. See docs/explanations/compose.md.
+ * recovered does not pass here. See docs/explanations/files.md.
  */
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

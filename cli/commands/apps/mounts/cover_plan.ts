@@ -1,4 +1,4 @@
-/** What a deployment does to cover folders. folders_to_cover.ts chooses them, and covering.ts acts. See docs/explanations/compose.md. */
+/** What a deployment does to cover folders. folders_to_cover.ts chooses them, and covering.ts acts. See docs/explanations/files.md. */
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";

@@ -99,7 +99,7 @@ export const ApplicationSchema: GenMessage<Application> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 0);
 
 /**
- * Also the record "app-folders/NAME", which outlives the application. See docs/explanations/compose.md.
+ * Also the record "app-folders/NAME", which outlives the application. See docs/explanations/files.md.
  *
  * @generated from message hypercore.v1.AppFolders
  */

@@ -98,7 +98,7 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_node_folder, 2);
 
 /**
- * Copies folders of the called node into new volumes of it; see docs/explanations/compose.md. Only root on that node may call it.
+ * Copies folders of the called node into new volumes of it; see docs/explanations/files.md. Only root on that node may call it.
  * Implemented in agent/storage/volumes/node_folder_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService

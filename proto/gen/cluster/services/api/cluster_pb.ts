@@ -1540,7 +1540,7 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
   tookOver: boolean;
 
   /**
-   * With ttl_seconds: when it is removed, milliseconds since the epoch. An agent that has ignored that field leaves this one out.
+   * With ttl_seconds: when it is removed, milliseconds since the epoch.
    *
    * @generated from field: int64 expires_at_ms = 290;
    */
