@@ -146,13 +146,13 @@ export class SmallSite {
     await this.#place("deploy", "--yes", "-p", name, "-f", file);
   }
 
-  /** Runs a command that places a workload. Repeats it while the emulated node's offer comes too late. */
+  /** Runs a command that places a workload. Repeats it while the emulated node is too slow for an offer, or for the lease of a move. */
   async #place(...args: string[]): Promise<void> {
     await this.machine.until(
-      "the machine makes an offer",
+      "the machine takes the workload",
       () =>
         this.cli(...args).then(() => true, (error) => {
-          if (!/vm: .*did not answer/.test(error.message)) throw error;
+          if (!/vm: .*(did not answer|has not answered)/.test(error.message)) throw error;
         }),
     );
   }
