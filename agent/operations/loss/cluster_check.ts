@@ -135,7 +135,7 @@ export class ClusterCheck {
       this.#probeNetwork(snapshot, { triesContainer: triesContainers, sendsPackets: true, signal }),
       resolveDomains(snapshot, { network: this.#options.domainNetwork, signal }),
     ]);
-    this.#keepProbed(snapshot, domains);
+    this.#keepProbed(snapshot, { domains, hadTrials: triesContainers });
     const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     const findings = [
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
@@ -182,7 +182,7 @@ export class ClusterCheck {
       this.#probeNetwork(snapshot, { triesContainer: needsTrials, sendsPackets: needsTrials, signal }),
       resolveDomains(snapshot, { network: domainNetwork, signal }),
     ]);
-    this.#keepProbed(snapshot, domains);
+    this.#keepProbed(snapshot, { domains, hadTrials: needsTrials });
   }
 
   /**
@@ -293,13 +293,19 @@ export class ClusterCheck {
   }
 
   /** Stores the findings that a snapshot would lack without its probes. */
-  #keepProbed(snapshot: Snapshot, domains: readonly DomainAddresses[]): void {
+  #keepProbed(
+    snapshot: Snapshot,
+    { domains, hadTrials }: { domains: readonly DomainAddresses[]; hadTrials: boolean },
+  ): void {
     const unasked = { probe: undefined, probeFailure: undefined, packets: undefined, blocks: undefined };
     const nodes = new Map(snapshot.nodes.entries().map(([id, node]) => [id, { ...node, ...unasked }]));
     const isTrouble = ({ status }: Finding) => status !== "ok";
     const known = new Set(this.#problems({ ...snapshot, nodes }, {}).filter(isTrouble).map(identityOf));
     const found = this.#problems(snapshot, { domains }).filter(isTrouble);
-    this.#options.probed.set(found.filter((each) => !known.has(identityOf(each))), snapshot);
+    this.#options.probed.set(found.filter((each) => !known.has(identityOf(each))), {
+      ...snapshot,
+      hadTrials,
+    });
   }
 
   #upkeepFindings(): Finding[] {

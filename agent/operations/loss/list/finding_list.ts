@@ -44,7 +44,7 @@ export class FindingList implements AsyncDisposable {
       findings: look.findings.filter((each) => !probed.isUnconfirmed(each)),
       isOver: (earlier) =>
         !listed.has(identityOf(earlier)) && !isHidden(earlier, look) &&
-        (!earlier.isProbed || probed.hasSeen(earlier.subject, look.snapshot)),
+        (!earlier.isProbed || probed.hasSeen(earlier, look.snapshot)),
     };
   }
 

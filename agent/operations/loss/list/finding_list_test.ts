@@ -114,6 +114,17 @@ Deno.test("nodes are probed hourly, and a closed port must be seen twice", async
   assert.deepEqual([wrong(), isOver("disk", "n2", true)], [[], true]);
 });
 
+Deno.test("what only trials show is not over until a new sender has made its own", async () => {
+  const { check, isOver, count } = site();
+  const areOver = () => [isOver("runtime", "n2", true), isOver("network", "n2", true)];
+  await check.probe(signal);
+  assert.deepEqual([count.senders, ...areOver()], [0, false, false]);
+  await check.probe(signal);
+  assert.deepEqual([count.senders, ...areOver()], [3, true, true]);
+  await check.probe(signal);
+  assert.equal(count.senders, 3, "the trials end with the problem");
+});
+
 Deno.test("neither an update nor a node's death ends a problem", () => {
   const { scene, shop, wrong, isOver } = site();
   scene.run("db", { backup: {} }, { volumes: [scene.volume("pg")] }).state.backupProblem = "no room";

@@ -17,6 +17,9 @@ export class ProbedFindings {
   #probed = new Set<string>();
   #answered = new Set<string>();
   #probedAtMs: number;
+  /** Whether the latest probes have included trials, and whether an earlier finding waits for those of the next ones. */
+  #hadTrials = false;
+  #areTrialsAwaited = false;
 
   constructor(nowMs: number) {
     this.#probedAtMs = nowMs - PROBE_EVERY_MS + FIRST_PROBE_MS;
@@ -31,12 +34,13 @@ export class ProbedFindings {
 
   /** Whether it takes trial containers and packets of workloads to confirm or refute a finding. */
   get needsTrials(): boolean {
-    return this.#findings.some(({ topic }) => ["runtime", "network", "firewall"].includes(topic)) ||
-      this.#findings.some(({ aspect }) => /^(published|mirrors) /.test(aspect ?? ""));
+    return this.#areTrialsAwaited || this.#findings.some(needsTrial);
   }
 
   /** Replaces the findings by those that the probes in `snapshot` have revealed. */
-  set(findings: readonly Finding[], { nodes, nowMs }: Snapshot): void {
+  set(findings: readonly Finding[], { nodes, nowMs, hadTrials }: Snapshot & { hadTrials: boolean }): void {
+    this.#hadTrials = hadTrials;
+    this.#areTrialsAwaited = false;
     this.#earlier = new Set(this.#findings.map(identityOf));
     this.#findings = findings.map((each) => ({ ...each, probedAtMs: nowMs }));
     this.#answered = new Set(nodes.values().filter(({ probe }) => probe).map(({ name }) => name));
@@ -61,12 +65,21 @@ export class ProbedFindings {
       this.#findings.some((each) => identityOf(each) === key);
   }
 
-  /** Reports whether the latest probes would have shown a finding about this subject. */
-  hasSeen(subject: string, { nodes, volumes }: Snapshot): boolean {
+  /** Reports whether the latest probes would have shown an earlier finding. If they lacked the trials for it, the next ones have these. */
+  hasSeen(earlier: Identity, { nodes, volumes }: Snapshot): boolean {
+    if (needsTrial(earlier) && !this.#hadTrials) {
+      this.#areTrialsAwaited = true;
+      return false;
+    }
+    const { subject } = earlier;
     const holder = volumes.find(({ register }) => register.name === subject)?.register.holder;
     const node = nodes.values().find(({ id, name, life }) =>
       life !== "revoked" && (name === subject || id === holder)
     );
     return node === undefined ? this.#answered.size > 0 : this.#answered.has(node.name);
   }
+}
+
+function needsTrial({ topic, aspect = "" }: Identity): boolean {
+  return ["runtime", "network", "firewall"].includes(topic) || /^(published|mirrors) /.test(aspect);
 }
