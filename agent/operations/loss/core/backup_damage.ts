@@ -15,11 +15,14 @@ export function damagedBackups(snapshot: Snapshot): Finding[] {
     const line = { status: "warning", topic: "damage", subject } as const;
     const failed = damages.find(({ problem }) => problem !== "");
     if (failed !== undefined) {
+      const others = volume.places.filter(({ damage }) => !damage?.problem);
+      const last = others.length > 0
+        ? `it also has backups on ${someOf(others.map(({ nodeId }) => nodeName(snapshot, nodeId)))}`
+        : `if the cause stays, delete all its backups with "hypercore volume remove --backups ${subject}", and make a new one`;
       return {
         ...line,
         text: `its backups on ${failed.node} may be damaged, and cannot be repaired: ${failed.problem}`,
-        remedy: "remove the cause, and wait an hour for the next attempt; if the cause stays, " +
-          `delete all its backups with "hypercore volume remove --backups ${subject}", and make a new one`,
+        remedy: `remove the cause, and wait an hour for the next attempt; ${last}`,
       };
     }
     const nodes = someOf(damages.map(({ node }) => node));

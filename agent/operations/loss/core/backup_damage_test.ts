@@ -5,8 +5,15 @@ import { fake } from "../../../../tests/support/fake.ts";
 import { damagedBackups, LOSS_REPORTED_MS } from "./backup_damage.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-function reportOf(damage: MessageInitShape<typeof BackupDamageSchema>, nowMs: number): string {
-  const places = [{ nodeId: "n2", damage: create(BackupDamageSchema, damage) }];
+function reportOf(
+  damage: MessageInitShape<typeof BackupDamageSchema>,
+  nowMs: number,
+  intact: string[] = [],
+): string {
+  const places = [
+    { nodeId: "n2", damage: create(BackupDamageSchema, damage) },
+    ...intact.map((nodeId) => ({ nodeId })),
+  ];
   const volumes = [{ register: { name: "pg" }, places }];
   const findings = damagedBackups(fake<Snapshot>({ nowMs, nodes: new Map(), workloads: [], volumes }));
   return findings.map(({ text, remedy }) => `${text}: ${remedy}`).join();
@@ -23,4 +30,9 @@ Deno.test("lost backups are reported for a week, and while no newer one is intac
     /run "hypercore volume backup pg"/,
   );
   assert.match(reportOf({ problem: "no room" }, LOSS_REPORTED_MS), /cannot be repaired: no room/);
+});
+
+Deno.test("no remedy deletes the backups that another node has intact", () => {
+  assert.match(reportOf({ problem: "no room" }, 0), /volume remove --backups pg/);
+  assert.match(reportOf({ problem: "no room" }, 0, ["n3"]), /next attempt; it also has backups on n3$/);
 });
