@@ -224,6 +224,10 @@ export class Scheduler implements Disposable {
       await schedules.settle(id, { ...run, problem, missed, isStarting: false });
     }
     const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
+    // Runs that a clock has started while it was ahead go first, because they would stay the newest.
+    const isMisdated = ({ workload }: ListedInstance) =>
+      Number(workload.sourceRequest!.job!.dueMs) > (last ?? run).settledMs;
+    ended.sort((a, b) => Number(isMisdated(b)) - Number(isMisdated(a)));
     for (const { workload } of ended.slice(0, -MAX_ENDED_RUNS)) await stop(workload.id);
   }
 

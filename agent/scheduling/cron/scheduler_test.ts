@@ -31,7 +31,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     schedules,
     electors: { rank: () => 0, obstacle: undefined, objection: () => Promise.resolve(undefined) },
     recordSync: { isBehind: false },
-    core: { list: () => runs, unreachable: () => [] },
+    core: { list: () => runs.toSorted((a, b) => hourOf(a) - hourOf(b)), unreachable: () => [] },
     spawn({ job, requestId }) {
       const workload = { id: requestId, status: "completed", sourceRequest: { job } };
       runs.push(fake<ListedInstance>({ isLive: true, workload }));
@@ -61,11 +61,28 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
   };
 }
 
+function hourOf({ workload }: ListedInstance): number {
+  return Number(workload.sourceRequest!.job!.dueMs) / HOUR_MS;
+}
+
 Deno.test("rule 8: the number of ended runs of a schedule is limited; the oldest are removed", async () => {
   using test = await startScheduler();
   for (let hour = 1; hour <= MAX_ENDED_RUNS + 2; hour++) await test.checkAt(hour);
-  const kept = test.runs.map(({ workload }) => Number(workload.sourceRequest!.job!.dueMs) / HOUR_MS);
-  assert.deepEqual(kept, [3, 4, 5]);
+  assert.deepEqual(test.runs.map(hourOf), [3, 4, 5]);
+});
+
+Deno.test("the runs of a clock that was ahead do not displace later ones", async () => {
+  using test = await startScheduler();
+  for (const hour of [9_001, 9_002, 9_003]) {
+    const workload = {
+      id: `${hour}`,
+      status: "completed",
+      sourceRequest: { job: { scheduleId: "s", dueMs: BigInt(hour * HOUR_MS) } },
+    };
+    test.runs.push(fake<ListedInstance>({ isLive: true, workload }));
+  }
+  for (let hour = 1; hour <= MAX_ENDED_RUNS; hour++) await test.checkAt(hour);
+  assert.deepEqual(test.runs.map(hourOf), [1, 2, 3]);
 });
 
 Deno.test("a run whose node failed while it started the run is missed, not repeated", async () => {
