@@ -61,6 +61,7 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
           apps: {
             names: new Set(["shop"]),
             unreadable: () => new Set(),
+            rollout: () => undefined,
             summaries: () =>
               revisions.map(([app, { manifest }]) => ({
                 images: [

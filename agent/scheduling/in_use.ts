@@ -9,7 +9,7 @@ import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 import { imagesOf } from "../spec/mounted_images.ts";
 
-/** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */
+/** Number of versions of a service's image that each node keeps, so that a rollback needs no download. Failed ones do not count. */
 const KEPT_VERSIONS = 2;
 
 /** Everything that uses images and secrets. */
@@ -33,11 +33,15 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
     // New revisions are decoded on the way, and the agent must do its other work in between.
     await nextTurn();
     const versions = new Map<string, Set<string>>();
-    for (const { service, ...template } of apps.summaries(application).flatMap(({ images }) => images)) {
+    const failed = new Set(apps.rollout(application)?.value.failures.map(({ revision }) => revision));
+    const images = apps.summaries(application).flatMap(({ key, images }) =>
+      images.map((each) => ({ ...each, hasFailed: failed.has(key) }))
+    );
+    for (const { service, hasFailed, ...template } of images) {
       const image = imageKey(template);
       const latest = versions.get(service) ?? new Set();
       versions.set(service, latest);
-      if (latest.size < KEPT_VERSIONS) latest.add(image);
+      if (!hasFailed && latest.size < KEPT_VERSIONS) latest.add(image);
       history.add(image);
       if (isBuilt(template.imageRef)) history.add(imageKey({ ...template, imageDigest: "" }));
     }
