@@ -49,7 +49,7 @@ export interface OperationsOptions
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
 }
 
-/** Opens the features of this wing. No other wing calls them. */
+/** Opens the features of this wing. Other wings call only the offsite backups, to restore from them. */
 export function openOperations(node: NodeContext, options: OperationsOptions): { offsite: Offsite } {
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
