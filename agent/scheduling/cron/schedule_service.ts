@@ -72,11 +72,16 @@ async function createSchedule(
 }
 
 /** Throws `invalid` if a request has settings that a scheduled job cannot have, such as the restart policy `always`. */
-function checkRequest({ restart, domains, dryRun, requestId, job }: VmSpawnRequest): void {
+function checkRequest({ restart, domains, ttlSeconds, dryRun, requestId, job }: VmSpawnRequest): void {
   if (restart === "always" || restart === "unless-stopped") {
     throw invalid("restart", restart, "a scheduled job must end");
   }
   if (domains.length > 0) throw invalid("domains", domains[0], "a schedule has a new workload for each run");
+  if (ttlSeconds !== 0) {
+    const reason = "it would remove failed runs before they are reported; " +
+      'to limit the time of a run, begin its command with "timeout"';
+    throw invalid("ttl_seconds", String(ttlSeconds), reason);
+  }
   if (dryRun || requestId !== "" || job !== undefined) {
     throw invalid(
       "schedule",
