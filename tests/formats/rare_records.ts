@@ -1,0 +1,140 @@
+import { create } from "@bufbuild/protobuf";
+import { ApiKey } from "../../agent/api/tls/own_certificate.ts";
+import { pem } from "../../agent/cluster/peer/certificate.ts";
+import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
+import { LEFT_PREFIX } from "../../agent/cluster/records/core/record.ts";
+import type { RecordStore } from "../../agent/cluster/records/records.ts";
+import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
+import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
+import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
+import { MemberAddresses } from "../../agent/network/member_addresses.ts";
+import { encodeEnd, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
+import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
+import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { ImageVersionRecords } from "../../agent/scheduling/apps/image_version_records.ts";
+import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
+import { FolderRecords, type FolderRecordsOptions } from "../../agent/scheduling/placement/folder_records.ts";
+import { ImageRecords } from "../../agent/storage/images/image_records.ts";
+import { HomeRecords } from "../../agent/storage/volumes/home_records.ts";
+import { ReadFolders, type ReadFoldersOptions } from "../../agent/storage/volumes/read_folders.ts";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
+import { AppFoldersSchema, ImageVersionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { HomeGroupSchema, HomeNodeSchema } from "../../proto/gen/hypercore/v1/home_pb.ts";
+import { silentLog as log } from "../../runtime/lib/log.ts";
+import { fake } from "../support/fake.ts";
+import { AT_MS, DIGEST, enrolledIn, GONE_ID, LEFT_ID, READER } from "./sample_values.ts";
+
+/**
+ * Adds the records that a cluster in one process does not write, because they need other machines, servers, real paths or much time.
+ * `records` are those of the node n1, and may keep one tombstone in a quota.
+ */
+export async function addRareRecords(records: RecordStore, nodeId: string): Promise<void> {
+  await addMembers(records, nodeId);
+  await addNetwork(records, nodeId);
+  await addCertificates(records);
+  await addImages(records, nodeId);
+  await addFolders(records, nodeId);
+  await addOperations(records);
+}
+
+async function addMembers(records: RecordStore, nodeId: string): Promise<void> {
+  const enrolled = enrolledIn(records);
+  await enrolled.deny({ id: GONE_ID, name: "n5" });
+  const { id } = await enrolled.createToken({ ttlMs: 3_600_000, uses: 2 });
+  await enrolled.redeem(id, { joiner: { id: LEFT_ID, name: "n4" }, isProved: () => true });
+  await records.put(LEFT_PREFIX + LEFT_ID, Uint8Array.of(1));
+  const publicKey = new Uint8Array(32).fill(7).toBase64();
+  const end = encodeEnd({ kind: "wireguard", host: "192.0.2.1", port: 51_820, publicKey });
+  await records.put(TUNNEL_PREFIX + nodeId, end);
+}
+
+async function addNetwork(records: RecordStore, nodeId: string): Promise<void> {
+  await new SubnetRecords(records).putPool("10.88.0.0/16", AT_MS);
+  const done = () => Promise.resolve();
+  const addresses = new MemberAddresses({
+    nodeId,
+    addresses: () => ["192.0.2.1/24", "2001:db8::1/64"],
+    networks: { setClusterNetworks: done },
+    proxy: { setClusterAddresses: done },
+    subnets: { pool: "10.88.0.0/16", allOf: () => [], listen: () => () => {} },
+    records,
+    enrolled: enrolledIn(records),
+    log,
+  });
+  const written = Promise.withResolvers<unknown>();
+  records.listen("node-addresses/", written.resolve);
+  addresses.addressesChanged();
+  await written.promise;
+  await addresses[Symbol.asyncDispose]();
+}
+
+async function addCertificates(records: RecordStore): Promise<void> {
+  const certificates = new CertificateRecords(records);
+  const key = makeKey();
+  const validity = { notBefore: new Date(AT_MS), notAfter: new Date(AT_MS + 86_400_000) };
+  const chain = pem("CERTIFICATE", makeCertificate({ key, names: ["shop.example.com"], ...validity }));
+  await certificates.putCertificate("shop.example.com", { chain, key });
+  await certificates.putAccount("first", { directory: "https://acme.example.com/directory", key });
+  await certificates.putOrder("*.example.com", { account: "first", failures: 2, problem: "no answer" });
+  await certificates.requestOrder("blog.example.com", AT_MS);
+  await new ApiKey(records).get();
+}
+
+async function addImages(records: RecordStore, nodeId: string): Promise<void> {
+  const images = new ImageRecords(records);
+  for (const name of ["old:1", "old:2", "old:3", "blog:1"]) {
+    await images.put({ name: `docker.io/library/${name}`, digest: DIGEST, nodeId, nodeName: "n1" });
+  }
+  // The second tombstone is one too many, so an eviction replaces the first.
+  await images.remove("old:1");
+  await images.remove("old:2");
+  const version = create(ImageVersionSchema, { imageRef: "blog:1", digest: DIGEST, isPending: true });
+  await new ImageVersionRecords(records).put("blog", [version]);
+  const login = { registry: "registry.example.com", username: "deploy", password: "sample" };
+  await new RegistryLogins(records).add(login, () => Promise.resolve());
+}
+
+async function addFolders(records: RecordStore, nodeId: string): Promise<void> {
+  const folder = { path: "/srv/blog/data", volume: "blog_data" };
+  const apps = new AppStore(records);
+  await apps.putFolders(
+    "blog",
+    create(AppFoldersSchema, { volumes: [folder], excluded: ["/srv/blog/cache"] }),
+  );
+  await apps.putHostnames("blog", { "web.1": "0123456789ab" });
+  const homes = new HomeRecords({ nodeId, records });
+  const assigned = { node: "n1", nodeId, askedAtMs: AT_MS, isMovedIn: true };
+  await homes.assign("blog", create(HomeNodeSchema, assigned));
+  await homes.publish("blog", { node: "n1", askedAtMs: AT_MS, folders: [folder] });
+  const home = homes.nodeOf("blog")!;
+  const group = create(HomeGroupSchema, { name: "web", volumes: ["blog_data"], isAway: true });
+  await homes.setGroups(home, [group]);
+  await homes.setMovedAway({ home, group }, true);
+  const mounts = [{ type: "bind", source: "/srv/uploads", target: "/uploads", pinned: true }];
+  await new FolderRecords(fake<FolderRecordsOptions>({ records }))
+    .add(create(VmSpawnRequestSchema, { name: "uploader", mounts }), { id: nodeId, name: "n1" });
+  const manager = fake<ReadFoldersOptions["manager"]>({
+    findSources: (paths) => Promise.resolve([...paths]),
+  });
+  await new ReadFolders(fake<ReadFoldersOptions>({ nodeName: "n1", records, manager, log })).note(READER);
+}
+
+async function addOperations(records: RecordStore): Promise<void> {
+  const alerts = new AlertRecords(records);
+  await alerts.setWebhook(create(WebhookSchema, { url: "https://chat.example.com/hook", afterSeconds: 60 }));
+  const trouble = create(TroubleSchema, { topic: "node", subject: "n4", text: "n4 has left" });
+  await alerts.markReported([{ ...trouble, state: "firing" }]);
+  await alerts.setProblem("status 503");
+  const schedules = new ScheduleRecords(records);
+  const run = { dueMs: AT_MS, settledMs: AT_MS + 1, problem: "no room", isStarting: false, missed: 2 };
+  await schedules.settle(schedules.find("report")!.id, run);
+  // The cluster's own target is a temporary folder.
+  const offsite = new OffsiteRecords(records);
+  const settings = offsite.settings()!;
+  const url = "sftp:backup@store.example.com:/shop";
+  await offsite.putProgress({ ...offsite.progress(settings.target), url });
+  await offsite.putSettings({ ...settings, target: { ...settings.target, url } });
+  await offsite.putRecovery("0123abcd");
+}
