@@ -1,5 +1,5 @@
 /**
- * Writes the samples of this build's formats into a new folder: `deno run -A tests/formats/write_samples.ts tests/formats/VERSION`.
+ * Writes the samples of this build's formats into a new folder: `deno run -A write_samples.ts VERSION` in this one.
  * Needs root and restic. All keys and passwords in them belong to a cluster that exists only during this run.
  *
  * @module
