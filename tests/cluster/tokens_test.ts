@@ -347,14 +347,18 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     using ci = clientsOf(n2, shop);
     using bob = clientsOf(n2, tokens.operate);
     const application = "shop-back";
-    const deploy = (fields: object) => {
+    const deploy = (fields: object, takeOver?: { isLocal: boolean }) => {
       const template = { imageRef: "other:1", memory: 64, networks: ["edge"], ...fields };
       return messages(
-        bob.apps.deploy({ application: { name: application, services: [{ name: "web", template }] } }),
+        bob.apps.deploy({
+          application: { name: application, services: [{ name: "web", template }] },
+          takeOver,
+        }),
       );
     };
-    await deploy({ userns: "host" });
-    await deploy({ env: ["A=1"] });
+    await deploy({ userns: "host" }, { isLocal: true });
+    // The node ties this revision to its home, which no token can ask for.
+    await deploy({ extraHosts: ["host=host-gateway"] });
     await deploy({ env: ["A=2"] });
     const rollback = (revision: bigint) => messages(ci.apps.rollback({ application, revision }));
     await assert.rejects(rollback(1n), { code: 7, message: /Cannot use user namespace "host"/ });

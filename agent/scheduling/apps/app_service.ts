@@ -314,8 +314,8 @@ function limitRollback(
   { present, scope }: { present: readonly Service[]; scope: Scope },
 ): void {
   for (const { name, template } of restored) {
-    // The digest was set by nodes, or after a build.
-    const request: VmSpawnRequest = { ...template!, imageDigest: "" };
+    // The digest was set by nodes, or after a build. The tie is chosen anew for each revision.
+    const request: VmSpawnRequest = { ...template!, imageDigest: "", homeTie: undefined };
     const kept = present.find((each) => each.name === name)?.template;
     limitRequest(request, {
       schema: VmSpawnRequestSchema,
