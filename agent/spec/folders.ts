@@ -65,16 +65,18 @@ export function commonFolder(paths: readonly string[], others: readonly string[]
   return paths.find((path) => others.some((other) => overlaps(path, other)));
 }
 
-/**
- * Returns the name or id of the node that a request names, directly, by a constraint, a real path or a tie. Only this lets a workload leave
- * the node with its pinned folders.
- */
+/** Returns the name or id of the node that a request names, directly, by a constraint, a real path or a tie. */
 export function namedNode(
   { node, constraints, mounts, homeTie }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts" | "homeTie">,
 ): string | undefined {
   return node ||
     constraints.map((text) => /^node\.(?:name|id)\s*=(?!~)\s*(.+)$/.exec(text.trim())?.[1]).find(Boolean) ||
     pinnedHome({ mounts }) || homeTie?.node;
+}
+
+/** Reports whether the user has named a workload's node. Only this lets it leave its folders behind, and a tie to a home does not. */
+export function hasChosenNode(request: VmSpawnRequest): boolean {
+  return namedNode({ ...request, homeTie: undefined }) !== undefined;
 }
 
 /** Reports whether constraints choose a workload's nodes. The Compose key `platform` becomes one too, but asks for no other node. */

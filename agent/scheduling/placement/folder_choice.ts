@@ -3,8 +3,8 @@ import type { FolderRecord } from "../../../proto/gen/hypercore/v1/volume_pb.ts"
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   commonFolder,
+  hasChosenNode,
   howToLeave,
-  namedNode,
   nodeSetting,
   pinnedFolders,
   pinnedHome,
@@ -64,7 +64,7 @@ export function chooseByFolders<N extends NodeAttributes>(
     if (allowed.length > 0) return { allowed, preferred: [], reason };
     throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
   }
-  if (namedNode(request) !== undefined) return { allowed: free, preferred: [] };
+  if (hasChosenNode(request)) return { allowed: free, preferred: [] };
   // Replicas that shared a node before they got one each leave it to the first.
   const homes = homesOf(request, options).filter(({ nodeId }) =>
     !siblings.some((use) => use.nodeId === nodeId && use.slot < user.slot)

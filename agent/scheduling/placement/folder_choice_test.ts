@@ -59,6 +59,8 @@ Deno.test("a service goes to the node with its data, and prefers one with relate
     // The ranking applies the constraints.
     ["/srv/db", { ...replica("db"), constraints: ["rack=n1"] }, [use("n2")], "n2"],
     ["/srv/db", { ...replica("db"), constraints: ["node.name=n1"] }, [use("n2")], "n1,n2,n3"],
+    // Nobody has asked for the node of a tie, so the ranking must find no node instead of an empty folder.
+    ["/srv/db", { ...replica("db"), homeTie: { node: "n1" } }, [use("n2")], "n2"],
     ["/srv/db", { ...replica("db2"), constraints: ["rack=n1"] }, [use("n2")], "n1,n2,n3 (n2)"],
   ];
   for (const [source, fields, uses, expected] of cases) {

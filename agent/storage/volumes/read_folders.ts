@@ -8,7 +8,7 @@ import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { namedNode, nodeSetting } from "../../spec/folders.ts";
+import { hasChosenNode, nodeSetting } from "../../spec/folders.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
@@ -50,7 +50,7 @@ export class ReadFolders implements AsyncDisposable {
 
   /** Throws `precondition` if this node lacks files that the workload has read on another one, unless the user has chosen its node. */
   async require(request: VmSpawnRequest): Promise<void> {
-    if (namedNode(request) !== undefined) return;
+    if (hasChosenNode(request)) return;
     for (const { path, hasFiles, seenOn } of await this.#foldersOf(request)) {
       if (hasFiles || seenOn === undefined || seenOn === this.#options.nodeName) continue;
       const remedy = `copy them here, or accept an empty folder by naming this node with ${

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HomeTieSchema, VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ReadFolders, type ReadFoldersOptions } from "./read_folders.ts";
@@ -27,6 +27,8 @@ Deno.test("a node refuses an empty folder only if the workload has read files th
   filled.n1 = ["/srv/media"];
   await n1.note(request);
   await assert.rejects(n2.require(request), /lacks the files that "n1" has there; copy them/);
+  const homeTie = create(HomeTieSchema, { node: "n2" });
+  await assert.rejects(n2.require({ ...request, homeTie }), /lacks the files/);
   await n3.require(request);
   await n2.require({ ...request, node: "n2" });
   await n2.require({ ...request, name: "another" });
