@@ -26,10 +26,14 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
   const version = (text: string) => busyboxImage({ text });
   await docker.load(version("base"), "test/base:1");
 
-  const site = await create("site", `services: { web: { build: ., ${QUICK} } }`, {
-    Dockerfile: "FROM test/base:1\nCOPY page /www/index.html\n",
-    page: "1",
-  });
+  const site = await create(
+    "site",
+    `services: { web: { build: ., pull_policy: "\${POLICY:-missing}", ${QUICK} } }`,
+    {
+      Dockerfile: "FROM test/base:1\nCOPY page /www/index.html\n",
+      page: "1",
+    },
+  );
   const edit = (text: string) => Deno.writeTextFile(`${site.dir}/page`, text);
 
   await t.step("a build that never ran does not move in", async () => {
@@ -56,7 +60,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     await cli(site, ["up", "--build", "--yes"]);
     await edit("unreleased");
     await docker.ok("image", "prune", "--all", "--force");
-    await cli(site, BACK);
+    await cli(site, BACK, { env: { POLICY: "build" } });
     await site.compose("up", "--detach", "--no-recreate");
     assert.equal(await site.compose("exec", "web", ...READ), "2");
   });

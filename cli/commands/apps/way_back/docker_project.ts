@@ -23,6 +23,9 @@ import { serviceNameOf } from "../../../parse/values.ts";
 import type { Journal } from "../journal/changes.ts";
 import type { Leaving } from "./leaving.ts";
 
+/** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */
+const KEEP_IMAGES = "--pull=missing";
+
 /** What leads to the project in Docker. */
 type Located = Pick<Leaving, "options" | "io"> & {
   project: { application: { name: string }; folder: string };
@@ -50,7 +53,8 @@ export async function volumeDestinations(
   ) {
     await engine.change(["volume", "create", name]);
   }
-  await withoutBarrier(() => engine.compose([...composeFlags(leaving.options, io), "create"], signal), {
+  const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES];
+  await withoutBarrier(() => engine.compose(create, signal), {
     application,
     engine,
     journal: leaving.journal,
@@ -126,7 +130,7 @@ export async function startProject(
   const flags = composeFlags(options, io);
   const keys = (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
   const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
-  await engine.compose([...flags, "up", "--detach", "--", ...wanted], signal);
+  await engine.compose([...flags, "up", "--detach", KEEP_IMAGES, "--", ...wanted], signal);
   return true;
 }
 
