@@ -132,7 +132,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     });
   }
 
-  await t.step("no client reaches the copies before the rollout has succeeded", async () => {
+  await t.step("during the rollout, no client reaches the copies, and Docker starts nothing", async () => {
     const child = agent.spawnCli(MOVE, { cwd: shop.dir, env: { ...shop.env, JOB: "sleep 1d" } }),
       output = child.output();
     await until(
@@ -140,9 +140,11 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
       async () => (await agent.list()).filter(({ status }) => status === "running").length === 4,
     );
     const { status } = await agent.request({ port: 8090 });
+    const habit = await docker.cli(["compose", "--project-directory", shop.dir, "up", "--detach", "db"]);
     child.kill("SIGTERM");
     const { code, stderr } = await output;
     assert.equal(code, 130);
+    assert.match(habit.stderr, /moved-to-hypercore|already in use/);
     await removeKeptVolumes(agent, new TextDecoder().decode(stderr));
     assert.equal(status, 0);
     await assertUndone();

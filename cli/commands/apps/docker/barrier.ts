@@ -90,6 +90,23 @@ export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promi
   return warnings.length === 0;
 }
 
+/**
+ * Blocks the stopped containers of a move that is noted in the journal, so that none starts during its rollout. Its networks stay, because
+ * an undo starts the containers in them. Throws `CommandError`.
+ */
+export async function blockDuringMove(
+  application: string,
+  { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
+): Promise<void> {
+  // An undo must not lift the barrier of an earlier deployment.
+  if (await hasBarrier(application, io)) return;
+  const barrier = journal.changes.covers.find((each) => each.application === application)!;
+  barrier.isRaised = true;
+  await journal.save();
+  // After the rollout, raiseBarriers repeats this, and reports what fails.
+  await blockContainers(barrier.containers, { application, engine }).catch(() => {});
+}
+
 /** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
 async function blockContainers(
   names: readonly string[],

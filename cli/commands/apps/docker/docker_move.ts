@@ -8,7 +8,7 @@ import { pathsOf } from "../mounts/covering.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import type { Attempt, Planned } from "../planned.ts";
-import { barrierOf } from "./barrier.ts";
+import { barrierOf, blockDuringMove } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "./containers.ts";
 import type { DockerContainer } from "./engine.ts";
@@ -123,14 +123,18 @@ async function stopContainers(
   moving: Moving & Attempt,
   { containers, signal }: { containers: DockerContainer[]; signal: AbortSignal },
 ): Promise<void> {
-  const { move: { application: { services }, project, proxies, engine }, journal, io } = moving;
+  const { move: { application: { name, services }, project, proxies, engine }, journal, io } = moving;
   signal.throwIfAborted();
   if (containers.some(({ State }) => State.Running)) {
     await io.err(formatLines([`stopping Docker's project ${project.name}`]));
   }
   await stopProject(containers, { services, engine, journal, signal });
-  const now = await engine.inspect("container", containers.map(({ Id }) => Id));
-  const revived = now.find(({ State }) => State.Running);
+  await blockDuringMove(name, { engine, journal, io });
+  // By name, because Compose may have replaced a container.
+  const names = containers.map(nameOf);
+  const revived = (await engine.containers()).find((each) =>
+    each.State.Running && names.includes(nameOf(each))
+  );
   if (revived !== undefined) {
     throw new CommandError(`something has started ${nameOf(revived)} again; disable that`);
   }

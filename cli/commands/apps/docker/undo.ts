@@ -9,7 +9,7 @@ import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import type { BegunTakeOver, Changes, Journal } from "../journal/changes.ts";
-import { raiseBarriers } from "./barrier.ts";
+import { liftBarrier, raiseBarriers } from "./barrier.ts";
 import { restoreProject } from "./containers.ts";
 import { DockerEngine } from "./engine.ts";
 import { selectedVolumes } from "./present.ts";
@@ -72,11 +72,13 @@ async function discard(
   return true;
 }
 
-async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Promise<void> {
-  if (stoppedProjects.length === 0) return;
+async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoing): Promise<void> {
+  const blocked = covers.filter(({ isRaised }) => isRaised);
+  if (stoppedProjects.length + blocked.length === 0) return;
   const engine = DockerEngine.find(io);
   if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
   await engine.info(); // after a boot, Docker may start later than the agent
+  for (const { application } of blocked) await liftBarrier(application, engine);
   for (const project of stoppedProjects.toReversed()) {
     const problems = await restoreProject(project, { engine, io });
     const names = project.stages.flat().map(({ name }) => name).sort();

@@ -16,8 +16,8 @@ export interface Changes {
   copies: JsonValue[];
   /** Names of the images that it has brought from Docker. */
   images: string[];
-  /** For each project of Docker, the folders that its move covers. */
-  covers: (Barrier & { paths: string[] })[];
+  /** For each project of Docker, the folders that its move covers. With `isRaised`, the move has blocked it, and an undo frees it. */
+  covers: (Barrier & { paths: string[]; isRaised?: boolean })[];
   stoppedServices: StoppedServices[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];
