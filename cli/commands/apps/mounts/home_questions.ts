@@ -24,7 +24,7 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   );
   await insist(formatLines(lines), {
     ...deployment,
-    reason: "--yes reverts no image",
+    reason: "that reverts an image, which --yes does not allow",
     advice: `write ${reverted[0].present} into the Compose file, or answer at a terminal`,
   });
 }
