@@ -24,9 +24,14 @@ export async function debianLayer(options: DebianLayerOptions): Promise<Uint8Arr
 }
 
 /** Returns the tar of a layer with Debian packages and their dependencies, which need not be installed. Their scripts have not run. */
-export async function packagesLayer(...packages: string[]): Promise<Uint8Array<ArrayBuffer>> {
-  const script = new URL("../../tools/debian-root.sh", import.meta.url).pathname;
-  return await Deno.readFile(new TextDecoder().decode(await output(script, packages)).trim());
+export function packagesLayer(...packages: string[]): Promise<Uint8Array<ArrayBuffer>> {
+  return fetchedLayer("debian-root.sh", packages);
+}
+
+/** Runs a script of tools/ that prints the path of a layer's tar, and returns that tar. */
+export async function fetchedLayer(tool: string, args: readonly string[]): Promise<Uint8Array<ArrayBuffer>> {
+  const script = new URL(`../../tools/${tool}`, import.meta.url).pathname;
+  return await Deno.readFile(new TextDecoder().decode(await output(script, args)).trim());
 }
 
 async function output(program: string, args: readonly string[]): Promise<Uint8Array<ArrayBuffer>> {

@@ -1,5 +1,5 @@
 import { existsSync, readdirSync } from "node:fs";
-import { debianLayer } from "./debian_layer.ts";
+import { debianLayer, fetchedLayer } from "./debian_layer.ts";
 import { busyboxImage, type TestImage } from "./images.ts";
 
 const INSTALLED = "/usr/lib/postgresql";
@@ -10,6 +10,8 @@ export const PROGRAMS = `${INSTALLED}/${VERSION}/bin`;
 const LIBRARIES = `${INSTALLED}/${VERSION}/lib`;
 const DATA = "/var/lib/postgresql/data";
 const UID = 999;
+/** The suite of Debian that has each major version. */
+const SUITES = { 15: "bookworm", 17: "trixie" };
 
 /** Entrypoint: starts as root, initializes an empty data directory, and continues as user postgres. Or runs `psql`. */
 const START = `#!/bin/sh
@@ -42,6 +44,18 @@ export async function postgresImage(programs: readonly string[] = []): Promise<T
     ],
     files: [`/usr/share/postgresql/${VERSION}`, "/usr/share/zoneinfo/Etc"],
   });
+  return imageOf(layer, { version: VERSION });
+}
+
+/** Like {@linkcode postgresImage}, but downloads this major version with all its programs. `env` tells two images of a version apart. */
+export async function postgresImageOf(version: keyof typeof SUITES, env: string[] = []): Promise<TestImage> {
+  return imageOf(await fetchedLayer("postgres.sh", [SUITES[version], `${version}`]), { version, env });
+}
+
+function imageOf(
+  layer: Uint8Array<ArrayBuffer>,
+  { version, env = [] }: { version: number | string; env?: string[] },
+): TestImage {
   const users = (root: string, postgres: string) => ({
     content: `root:x:0:${root}\npostgres:x:${UID}:${postgres}\n`,
   });
@@ -56,7 +70,7 @@ export async function postgresImage(programs: readonly string[] = []): Promise<T
     config: {
       Entrypoint: ["/bin/start-postgres"],
       Cmd: [],
-      Env: [`PATH=${PROGRAMS}:/usr/bin:/bin`, "PGHOST=/tmp", "PGUSER=postgres"],
+      Env: [`PATH=${INSTALLED}/${version}/bin:/usr/bin:/bin`, "PGHOST=/tmp", "PGUSER=postgres", ...env],
       ExposedPorts: { "5432/tcp": {} },
       StopSignal: "SIGINT",
       Volumes: { [DATA]: {} },
