@@ -67,6 +67,11 @@ export class SiteMachines implements AsyncDisposable {
     return this.lan.hosts[3];
   }
 
+  /** Environment with which `ssh` logs in to the first machine, once the cluster is formed. */
+  get loginEnv(): Record<string, string> {
+    return this.#logins[0].env;
+  }
+
   /** Runs a step of a test, whose failure shows the logs of the agents. */
   step(t: Deno.TestContext, what: string, action: () => Promise<void>): Promise<void> {
     return step(t, what, () => action().catch((cause) => failWithLogs(cause, this.dir)));
