@@ -166,8 +166,11 @@ export class Scheduler implements Disposable {
       this.#retryMs.set(id, scheduleClock() + RETRY_MS);
       return;
     }
+    const last = schedules.lastRun(id);
+    // After an outage of the cluster, all nodes find the same run missed at once.
+    if (last !== undefined && last.settledMs >= run.dueMs) return;
     const problem = run.problem || this.#overlap(id);
-    const missed = (schedules.lastRun(id)?.missed ?? 0) + (run.problem === "" ? 0 : 1);
+    const missed = (last?.missed ?? 0) + (run.problem === "" ? 0 : 1);
     await schedules.settle(id, { ...run, problem, missed, isStarting: problem === "" });
     if (problem === "") await this.#start(schedule, run);
   }

@@ -111,6 +111,16 @@ Deno.test("runs that cannot start are counted until one starts", async () => {
   assert.equal(test.schedules.lastRun("s")!.missed, 0);
 });
 
+Deno.test("a run that two nodes find missed at the same time is counted once", async () => {
+  const first = { dueMs: HOUR_MS, settledMs: 1.4 * HOUR_MS, problem: "late", missed: 1, isStarting: false };
+  const objection = () => test.schedules.settle("s", first).then(() => undefined);
+  using test: Awaited<ReturnType<typeof startScheduler>> = await startScheduler({
+    electors: { rank: () => 0, obstacle: undefined, objection },
+  });
+  await test.checkAt(1.5);
+  assert.equal(test.schedules.lastRun("s")!.missed, 1);
+});
+
 Deno.test("a run that starts slowly does not undo the decisions about later runs", async () => {
   const later = { dueMs: 2 * HOUR_MS, settledMs: 2 * HOUR_MS, problem: "late", missed: 1, isStarting: false };
   using test = await startScheduler({ spawn: () => test.schedules.settle("s", later) });
