@@ -22,7 +22,9 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage(), BASE_IMAGE);
   await docker.ok("tag", BASE_IMAGE, "manager");
-  await agent.load(busyboxImage(), BASE_IMAGE);
+  // The containerd image store knows an image only by its manifest, so both must have the same.
+  await docker.ok("save", `--output=${agent.dir}/image.tar`, BASE_IMAGE);
+  await agent.ok("image", "load", `${agent.dir}/image.tar`);
   const shop = await DockerProject.create("stacks/shop", {
     agent,
     docker,

@@ -192,7 +192,7 @@ export async function liftUnneededBarrier(
       ? await serviceWithOtherVersion(application, { engine, api })
       : undefined;
     if (!hasNewerData && service === undefined) return await liftBarrier(application, engine);
-    const reason = hasNewerData ? "has its data" : `ran another version of ${service}`;
+    const reason = hasNewerData ? "has its data" : `may have run another version of ${service}`;
     await io.err(formatLines([
       `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" returns that`,
     ]));
