@@ -4,6 +4,7 @@
  * @module
  */
 import { availableParallelism } from "node:os";
+import { PORT_CLAIMS } from "../support/free_port.ts";
 import type { Job } from "./jobs.ts";
 import { runLong } from "./long_tests.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
@@ -27,6 +28,7 @@ async function runGate(): Promise<boolean> {
       Deno.exit(130);
     });
   }
+  Deno.env.set(PORT_CLAIMS, await Deno.makeTempDir({ dir: logDir, prefix: "ports-" }));
   const run = new TestRun({ logDir, print: console.log, signal: interrupted.signal }),
     bundle = `${logDir}/bundle`;
   await (tier === "unit" ? runUnit(run, { bundle, obstacle: rest[0] }) : runSystem(run, bundle));

@@ -2,6 +2,9 @@
 const LOWEST = 10_000;
 const TABLES = ["tcp", "tcp6", "udp", "udp6"];
 
+/** Variable with a directory in which tests that run at the same time note their ports. The runner sets it. */
+export const PORT_CLAIMS = "HYPERCORE_PORT_CLAIMS";
+
 const given = new Set<number>();
 
 /**
@@ -16,7 +19,20 @@ export function freePort(): number {
     const port = LOWEST + Math.floor(Math.random() * (above - LOWEST));
     if (used.has(port) || given.has(port)) continue;
     given.add(port);
-    return port;
+    if (claim(port)) return port;
+  }
+}
+
+/** Returns false if another process of the run was given the port, which it may not have bound yet. */
+function claim(port: number): boolean {
+  const dir = Deno.env.get(PORT_CLAIMS);
+  if (dir === undefined) return true;
+  try {
+    Deno.mkdirSync(`${dir}/${port}`);
+    return true;
+  } catch (error) {
+    if (error instanceof Deno.errors.AlreadyExists) return false;
+    throw error;
   }
 }
 
