@@ -89,14 +89,16 @@ export class Snapshots {
     ]);
     const describe = this.#describer(volumes);
     const replicas = this.#replicas();
-    const workloads = listed.flatMap(({ nodeId, workload: state }): WorkloadInfo | [] => {
+    const workloads = listed.flatMap(({ nodeId, isLive, workload: state }): WorkloadInfo | [] => {
       const { id, sourceRequest, status } = state;
       const template = replicas.get(id);
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
       if (hasEnded(state) || status === "stopping") return [];
       if (sourceRequest.replica?.isGlobal) return [];
-      if (status === "stopped" && this.#isReplaced(id, sourceRequest.replica?.application)) return [];
+      if ((isLive || status === "stopped") && this.#isReplaced(id, sourceRequest.replica?.application)) {
+        return [];
+      }
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;

@@ -75,3 +75,26 @@ Deno.test("a snapshot misses no replica while a rolling update is taken back", (
     0,
   ]);
 });
+
+Deno.test("a snapshot omits a replaced replica that is still draining", () => {
+  const bench = new AppBench();
+  const { replicas, isStopped, rollout, record, revision } = bench;
+  bench.deploy({ web: { image: "web:1" } });
+  bench.advance(2_000);
+  const before = replicas();
+  bench.deploy({ web: { image: "web:2" } });
+  bench.advance(22_000);
+  const after = replicas();
+  const { workloads } = new Snapshots(fake<SnapshotsOptions>({
+    core: { nodes: () => [], list: () => [...before, ...after], replicas, isStopped },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: new Set(bench.names()), rollout, record, revision },
+    volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => [] },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+  })).take();
+  assert.deepEqual([bench.phase, before[0].workload.status, before[0].isLive], ["done", "running", true]);
+  assert.deepEqual(workloads.map(({ state }) => state.id), after.map(({ workload }) => workload.id));
+});
