@@ -241,7 +241,8 @@ Deno.test("a published port has a scheme only if its number is one of HTTP", () 
     );
   assert.equal(url([6379, 6379]), "a:6379");
   assert.equal(url([21, 21], [8081, 80]), "http://a:8081");
-  assert.equal(url([80, 3000]), "http://a");
+  assert.equal(url([222, 22], [3000, 3000]), "http://a:3000");
+  assert.equal(url([80, 2368]), "http://a");
   assert.equal(url([80, 80], [443, 443]), "https://a");
   assert.equal(url([443, 80]), "a:443");
 });

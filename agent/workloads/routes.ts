@@ -269,7 +269,7 @@ function urlAt(
 }
 
 /** Ports that by convention serve HTTP, and HTTP over TLS. */
-const [HTTP_PORTS, HTTPS_PORTS] = [[PLAIN_HTTP_PORT, 8000, 8008, 8080], [HTTPS_PORT, 8443]];
+const [HTTP_PORTS, HTTPS_PORTS] = [[PLAIN_HTTP_PORT, 3000, 8000, 8008, 8080], [HTTPS_PORT, 8443]];
 
 /**
  * Returns the URL of one of these published TCP ports. Only their numbers tell the protocol, so the result is `HOST:PORT` unless the

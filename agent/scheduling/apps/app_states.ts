@@ -274,6 +274,8 @@ export interface AppUrlsOptions {
   settings: { readonly current: { baseDomain: string } };
   /** Returns this node's IP address in the cluster. */
   ownAddress: () => string;
+  /** If given, URLs have it in place of this node's address, because it outlives the node. */
+  floatingAddress?: string;
 }
 
 /** Provides the URLs of applications. */
@@ -298,10 +300,10 @@ export class AppUrls {
   /**
    * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain or route, and for each service one of its HTTP
    * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name. Names below
-   * an unregistered base domain are given only where neither a domain nor this node's address leads to the service.
+   * an unregistered base domain are given only where neither a domain nor an address leads to the service.
    */
   of(application: string): string[] {
-    const { store, manager } = this.#options;
+    const { store, manager, floatingAddress } = this.#options;
     const rollout = store.rollout(application)?.value;
     const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
     const services = (store.revision(application, key ?? "")?.services ?? []).map(({ service }) => service!)
@@ -311,11 +313,12 @@ export class AppUrls {
       }));
     const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     const { nodeHost, unregisteredDomain } = this.#hosts();
+    const entryHost = floatingAddress === undefined ? nodeHost : urlHost(floatingAddress);
     return services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
       const id = named.length === 1 ? application : serviceLabel(application, name);
       const host = unregisteredDomain === ""
         ? `${id}.${this.#options.settings.current.baseDomain}`
-        : nodeHost;
+        : entryHost;
       const byHost = Map.groupBy(
         published.filter(({ protocol }) => protocol === "tcp"),
         ({ hostAddress }) =>
@@ -338,7 +341,7 @@ export class AppUrls {
       const own = { ports: ports.filter(({ hostPort }) => ownPorts.includes(hostPort)), ownPorts };
       const proxied = [
         ...domains.map(urlOf),
-        ...own.ports.length > 0 ? [manager.domainUrl(nodeHost, own)] : [],
+        ...own.ports.length > 0 ? [manager.domainUrl(entryHost, own)] : [],
       ];
       return [...proxied.length > 0 ? proxied : [urlOf("")], ...direct];
     });

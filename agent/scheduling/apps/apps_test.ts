@@ -22,7 +22,8 @@ import { toWire } from "../../cluster/records/wire.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
 import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
-import { AppStates } from "./app_states.ts";
+import { INSTALLED_BASE_URL } from "../../settings/definitions.ts";
+import { AppStates, AppUrls } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
 import { checkApplication } from "./check_application.ts";
 import {
@@ -472,6 +473,20 @@ Deno.test("a completed job is ready after the removal of its container", async (
   };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
+});
+
+Deno.test("a published port is shown at the floating address, if there is one", async () => {
+  const store = new AppStore(await memoryStore());
+  const publish = [{ hostPort: 81, port: 80, protocol: "tcp" }];
+  const services = [{ service: { name: "web", template: { ...template, publish } }, replicaIds: ["a"] }];
+  await store.addRevision("shop", { key: "1-a", value: create(AppRevisionSchema, { services }) }, []);
+  await store.putRecord("shop", { revision: "1-a" } as never);
+  const settings = { current: { baseDomain: INSTALLED_BASE_URL } };
+  const urlsWith = (floatingAddress?: string) =>
+    new AppUrls({ store, manager: fake({}), settings, ownAddress: () => "10.0.0.1", floatingAddress })
+      .of("shop");
+  assert.deepEqual(urlsWith(), ["http://10.0.0.1:81"]);
+  assert.deepEqual(urlsWith("10.0.0.100"), ["http://10.0.0.100:81"]);
 });
 
 /** Returns the parts of a node that knows the end of the first rollout of "shop", but not its revision. */

@@ -160,6 +160,7 @@ export function openApps(options: AppsOptions): Apps {
     manager,
     settings: options.settings,
     ownAddress: () => cluster.membership.self.address.host,
+    floatingAddress: config.entry?.addresses.at(0),
   });
   const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
   const versions = new ImageVersionRecords(records);
