@@ -89,11 +89,11 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
 
 /** Tells what the user must change after a move that has succeeded. */
 export function reportMove({ move: { application, project, copies }, options, io }: Moving): Promise<void> {
-  const stale = copies.length > 0
-    ? ", and its volumes are no longer written; change the backup jobs that read them, and"
-    : ";";
+  const jobs = `use "docker exec"${
+    copies.length > 0 ? " or read its volumes, which are no longer written" : ""
+  }`;
   return io.err(formatLines([
-    `warning: Docker's project ${project.name} stays stopped${stale} disable whatever starts it with docker compose`,
+    `warning: Docker's project ${project.name} stays stopped; disable whatever starts it with docker compose, and change the backup jobs that ${jobs}`,
     // Only root on a node has "hypercore down --to-docker".
     ...isRootOnNode({ options, io }) ? [] : [
       "note: it is blocked there; these commands would start it again, without the data that the cluster has written:",
