@@ -22,6 +22,8 @@ interface Scene {
   name: string;
   /** The nodes on which it runs. */
   hosts: readonly NodeInfo[];
+  /** The node to which its application returns. */
+  home?: NodeInfo;
   live: readonly NodeInfo[];
   ways: readonly WayIn[];
 }
@@ -33,7 +35,9 @@ type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
  * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
  * remark, because nothing tells which nodes they use. Also warns of ports that only one machine can open.
  */
-export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
+export function visitorFindings(
+  { nodes, workloads, homes }: Pick<Snapshot, "nodes" | "workloads" | "homes">,
+): Finding[] {
   const live = [...nodes.values()].filter(({ life }) => life === "live");
   const entries = entryNodes(live);
   const ways = subjectsOf(entries).flatMap((address) => {
@@ -45,8 +49,9 @@ export function visitorFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "
   );
   return [...Map.groupBy(running, serviceName)].flatMap(([name, replicas]) => {
     const hosts = [...new Set(replicas.map(({ nodeId }) => nodes.get(nodeId!)!))];
-    const { publish, ownPorts } = replicas[0].request;
-    const scene = { name, hosts, live, ways };
+    const { publish, ownPorts, replica } = replicas[0].request;
+    const homeId = homes?.find(({ application }) => application === replica?.application)?.nodeId;
+    const scene = { name, hosts, home: nodes.get(homeId ?? ""), live, ways };
     const losses = [
       ...publish.filter(({ hostAddress }) => !isLoopback(hostAddress)).flatMap((given) => {
         const port = hostPortsOf(given);
@@ -79,14 +84,22 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
     text: `visitors lose their address, because ${node.name} ${
       address === COMMAND ? "runs the entry command" : `has ${address}`
     } and ${name} runs on ${hostNames}: ${EFFECT}`,
-    remedy:
-      `if that lasts, run "hypercore move ${name} --to ${node.name}", or publish the port on 127.0.0.1 if only the nodes need it`,
+    remedy: `if that lasts, ${
+      moveAdvice(scene, node)
+    }, or publish the port on 127.0.0.1 if only the nodes need it`,
   }));
   const mayUseAnyNode = port.hostAddress === undefined && ways.every(({ address }) => address === COMMAND);
   if (losses.length === 0 && mayUseAnyNode && hosts.length < live.length) {
     losses.push(remark(`visitors keep their address only on ${hostNames}; on other nodes, ${EFFECT}`));
   }
   return [...losses, ...ipv6Losses(port, { ...scene, ways })];
+}
+
+function moveAdvice({ name, home }: Scene, target: NodeInfo): string {
+  const command = `run "hypercore move ${name} --to ${target.name}"`;
+  return home === undefined || home === target
+    ? command
+    : `${command} (it then does not return to its home ${home.name} by itself)`;
 }
 
 /** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */

@@ -10,6 +10,7 @@ import type { NodeInfo, WorkloadInfo } from "./snapshot.ts";
 import { visitorFindings } from "./visitor_findings.ts";
 
 interface Setup {
+  home?: string;
   /** What n1 holds. */
   way?: string;
   publish?: MessageInitShape<typeof PublishedPortSchema>[];
@@ -34,7 +35,8 @@ function lines(hosts: string[], setup: Setup = {}): string {
   const request = create(VmSpawnRequestSchema, { replica, publish, ownPorts });
   const state = create(WorkloadStateSchema, { status: "running", sourceRequest: request });
   const workloads = hosts.map((nodeId) => fake<WorkloadInfo>({ name: "web", nodeId, request, state }));
-  return visitorFindings({ nodes: new Map(nodes.map((each) => [each.id, each])), workloads })
+  const homes = setup.home === undefined ? [] : [{ application: "shop", nodeId: setup.home }];
+  return visitorFindings({ nodes: new Map(nodes.map((each) => [each.id, each])), workloads, homes })
     .map(({ status, subject, text, remedy }) => `${status} ${subject}: ${text}. ${remedy}`).join("\n");
 }
 
@@ -44,6 +46,8 @@ Deno.test("check warns of ports whose service is not where its visitors arrive",
     lines(["n2"], { way }),
     /^warning shop: at port 80, 443, .* n1 has 10.0.0.100 and shop\/web runs on n2: .*move shop\/web --to n1.*$/,
   );
+  assert.match(lines(["n2"], { way, home: "n2" }), /--to n1" \(it then does not return to its home n2 /);
+  assert.doesNotMatch(lines(["n2"], { way, home: "n1" }), /its home/);
   assert.match(lines(["n2"], { way: "command" }), /^warning .* n1 runs the entry command/);
   assert.match(lines(["n2"], { publish: [{ hostPort: 25, hostAddress: "10.0.0.1" }] }), /^warning .*:25, /);
   assert.equal(lines(["n1"], { way }), "");
