@@ -79,7 +79,9 @@ export async function copyFromBackup(
 ): Promise<number> {
   const [from, to] = [parsePlace(source), parsePlace(target)];
   if (from === undefined) {
-    throw new UsageError("--at and --offsite need a source in a service or volume, such as web:/data/file");
+    throw new UsageError(
+      "--at and --offsite need a source in a service or volume, such as web:/data/file or VOLUME:/file",
+    );
   }
   const request = await requestFor(from, options, io);
   const api = connectApi(options, io);

@@ -65,8 +65,11 @@ async function changeSetting(reader: Reader): Promise<void> {
 }
 
 async function updateTag(reader: Reader): Promise<void> {
-  await edit(reader, "site:1.5");
   await follow(reader, "in case the new version");
+  await edit(reader, "site:1.5");
+  await follow(reader, "with the new tag");
+  const saved = "hypercore cp --at latest site.srv.site--node:/compose.yaml saved; cat saved; rm saved";
+  assert.match(await run(reader, saved), /site:1\.4/);
   assert.equal(await page(reader), "1.5 Winter sale");
   await follow(reader, "rollback");
   assert.equal(await page(reader), "1.4 Winter sale");
