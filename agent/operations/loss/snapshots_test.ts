@@ -53,23 +53,14 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its instance o
 });
 
 Deno.test("a snapshot misses no replica while a rolling update is taken back", () => {
-  const bench = new AppBench(), { replicas, isStopped, rollout, record, revision } = bench;
+  const bench = new AppBench();
   const web = (image: string) => ({ image, replicas: 4, updateParallelism: 1 });
   bench.deploy({ web: web("web:1") });
   bench.advance(2_000);
   const last = { image: "last:exit", dependsOn: [{ service: "web", condition: "healthy" }] };
   bench.deploy({ web: web("web:2"), last });
   bench.advance(22_000);
-  const { workloads } = new Snapshots(fake<SnapshotsOptions>({
-    core: { nodes: () => [], list: replicas, replicas, isStopped },
-    enrolled: { everyone: [], isDenied: () => false },
-    apps: { names: new Set(bench.names()), rollout, record, revision },
-    volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => [] },
-    backupRecords: { places: () => [] },
-    imageRecords: { get: () => undefined },
-    folders: { uses: () => [] },
-    offsite: { state: () => undefined },
-  })).take();
+  const workloads = workloadsOf(bench, bench.replicas());
   assert.deepEqual([bench.phase, workloads.filter(({ nodeId }) => nodeId === undefined).length], [
     "failed",
     0,
@@ -78,15 +69,22 @@ Deno.test("a snapshot misses no replica while a rolling update is taken back", (
 
 Deno.test("a snapshot omits a replaced replica that is still draining", () => {
   const bench = new AppBench();
-  const { replicas, isStopped, rollout, record, revision } = bench;
   bench.deploy({ web: { image: "web:1" } });
   bench.advance(2_000);
-  const before = replicas();
+  const before = bench.replicas();
   bench.deploy({ web: { image: "web:2" } });
   bench.advance(22_000);
-  const after = replicas();
-  const { workloads } = new Snapshots(fake<SnapshotsOptions>({
-    core: { nodes: () => [], list: () => [...before, ...after], replicas, isStopped },
+  const after = bench.replicas();
+  const workloads = workloadsOf(bench, [...before, ...after]);
+  assert.deepEqual([bench.phase, before[0].workload.status, before[0].isLive], ["done", "running", true]);
+  assert.deepEqual(workloads.map(({ state }) => state.id), after.map(({ workload }) => workload.id));
+});
+
+/** Returns the workloads of a snapshot of a bench's application, in which these instances are listed. */
+function workloadsOf(bench: AppBench, listed: ReturnType<AppBench["replicas"]>) {
+  const { replicas, isStopped, rollout, record, revision } = bench;
+  return new Snapshots(fake<SnapshotsOptions>({
+    core: { nodes: () => [], list: () => listed, replicas, isStopped },
     enrolled: { everyone: [], isDenied: () => false },
     apps: { names: new Set(bench.names()), rollout, record, revision },
     volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => [] },
@@ -94,7 +92,5 @@ Deno.test("a snapshot omits a replaced replica that is still draining", () => {
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-  })).take();
-  assert.deepEqual([bench.phase, before[0].workload.status, before[0].isLive], ["done", "running", true]);
-  assert.deepEqual(workloads.map(({ state }) => state.id), after.map(({ workload }) => workload.id));
-});
+  })).take().workloads;
+}
