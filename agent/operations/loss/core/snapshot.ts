@@ -14,6 +14,7 @@ import { groupsOf } from "../../../spec/service_groups.ts";
 import { allocatedMib, reservedMilliCpus } from "../../../spec/resources.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { type NodeReach, reachOf } from "../../../storage/volumes/core/node_reach.ts";
+import type { Home } from "../../../storage/volumes/home_records.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";
@@ -36,8 +37,8 @@ export interface Snapshot {
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Set if a forecast must do without probes. It then assumes that the nodes have the images, and this node's `--quorum`. */
   unprobed?: { needsNoMajority: boolean };
-  /** The nodes on which applications have covered folders; none if absent. */
-  homes?: readonly { application: string; nodeId: string }[];
+  /** The homes of applications; none if absent. */
+  homes?: readonly Pick<Home, "application" | "nodeId" | "isLost" | "groups">[];
 }
 
 /** A node of a {@linkcode Snapshot}. */

@@ -3,6 +3,7 @@ import { isPrivateAddress, STAND_IN_ADDRESS } from "../../../../runtime/network/
 import { isRoutable } from "../../../cluster/state/core/instances.ts";
 import { holderAmong } from "../../../network/entry/core/election.ts";
 import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/published.ts";
+import { isInGroup } from "../../../scheduling/moves/core/home_groups.ts";
 import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
 import { entryNodes } from "./entry_findings.ts";
 import type { Finding } from "./finding.ts";
@@ -22,8 +23,8 @@ interface Scene {
   name: string;
   /** The nodes on which it runs. */
   hosts: readonly NodeInfo[];
-  /** The node to which its application returns. */
-  home?: NodeInfo;
+  /** The node to which it returns, and the application whose home that is. */
+  home?: { node: NodeInfo; application: string };
   live: readonly NodeInfo[];
   ways: readonly WayIn[];
 }
@@ -49,9 +50,8 @@ export function visitorFindings(
   );
   return [...Map.groupBy(running, serviceName)].flatMap(([name, replicas]) => {
     const hosts = [...new Set(replicas.map(({ nodeId }) => nodes.get(nodeId!)!))];
-    const { publish, ownPorts, replica } = replicas[0].request;
-    const homeId = homes?.find(({ application }) => application === replica?.application)?.nodeId;
-    const scene = { name, hosts, home: nodes.get(homeId ?? ""), live, ways };
+    const { publish, ownPorts } = replicas[0].request;
+    const scene = { name, hosts, home: homeOf(replicas[0], { nodes, homes }), live, ways };
     const losses = [
       ...publish.filter(({ hostAddress }) => !isLoopback(hostAddress)).flatMap((given) => {
         const port = hostPortsOf(given);
@@ -84,9 +84,7 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
     text: `visitors lose their address, because ${node.name} ${
       address === COMMAND ? "runs the entry command" : `has ${address}`
     } and ${name} runs on ${hostNames}: ${EFFECT}`,
-    remedy: `if that lasts, ${
-      moveAdvice(scene, node)
-    }, or publish the port on 127.0.0.1 if only the nodes need it`,
+    remedy: `${placementAdvice(scene, node)}, or publish the port on 127.0.0.1 if only the nodes need it`,
   }));
   const mayUseAnyNode = port.hostAddress === undefined && ways.every(({ address }) => address === COMMAND);
   if (losses.length === 0 && mayUseAnyNode && hosts.length < live.length) {
@@ -95,11 +93,25 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
   return [...losses, ...ipv6Losses(port, { ...scene, ways })];
 }
 
-function moveAdvice({ name, home }: Scene, target: NodeInfo): string {
-  const command = `run "hypercore move ${name} --to ${target.name}"`;
-  return home === undefined || home === target
-    ? command
-    : `${command} (it then does not return to its home ${home.name} by itself)`;
+function homeOf(
+  { request }: WorkloadInfo,
+  { nodes, homes }: Pick<Snapshot, "nodes" | "homes">,
+): Scene["home"] {
+  const home = homes?.find(({ isLost, groups }) =>
+    !isLost && groups.some((each) => isInGroup(request, each))
+  );
+  const node = home && nodes.get(home.nodeId);
+  return node && { node, application: home.application };
+}
+
+/** Advises no move away from a home, because that ends the failback, and leaves a covered folder without its files. */
+function placementAdvice({ name, hosts, home }: Scene, target: NodeInfo): string {
+  if (home === undefined || home.node === target) {
+    return `if that lasts, run "hypercore move ${name} --to ${target.name}"`;
+  }
+  return hosts.includes(home.node)
+    ? `if that lasts, make ${target.name} its home with "hypercore checkout ${home.application} FOLDER" as root there`
+    : `check again once it is back on its home ${home.node.name}`;
 }
 
 /** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */
