@@ -1,6 +1,7 @@
 /** Shows what becomes of each path, in the plan of a deployment. */
 
 import { relative } from "node:path";
+import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
@@ -100,6 +101,26 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
     general: paths.some(({ needsConsent, obstacle }) => needsConsent && obstacle === undefined)
       ? ["The services get access to the marked paths."]
       : [],
+  };
+}
+
+/** Tells root, who asks for copies or backups, that these leave out the project's folder. No row does if no path in it is mounted. */
+export function unmountedFolderParagraph(
+  { rows }: MountPlan,
+  { project: { folder }, known, options: { copies = 1, backup }, isAtHome }: Mounting,
+): Paragraph | undefined {
+  const isAsked = copies > 1 || (backup !== undefined && backup.everySeconds !== 0);
+  const paths = [
+    ...rows,
+    ...known.folders?.volumes ?? [],
+    ...known.shared.filter(({ node }) => node === known.node),
+  ];
+  if (!isAtHome || !isAsked || paths.some(({ path }) => overlaps(path, folder))) return undefined;
+  return {
+    text: `  ${
+      printable(folder, Infinity)
+    } stays on this machine, without mirror or backup: no service mounts a path in it\n`,
+    needsConsent: false,
   };
 }
 
