@@ -35,6 +35,24 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
     assert.match(output, /\nhttp:\/\/[\d.]+:8080\n$/);
     assert.match(await cli("check shop", 2), /if n1 dies/);
   });
+  await t.step("after stop, or with stop-first, up never runs two versions of a service", async () => {
+    const update = async (image: string, keys = {}) => {
+      await write({ web: { ...WEB, image, ...keys }, db: server("db:1", DATA), mail });
+      const create = engine.create.bind(engine);
+      const beside = Promise.withResolvers<string>();
+      engine.create = (...args) => {
+        beside.resolve(running());
+        engine.create = create;
+        return create(...args);
+      };
+      await cli("up");
+      assert.equal(await beside.promise, "db:1 mail:1");
+      assert.equal(await running(), `db:1 mail:1 ${image}`);
+    };
+    await cli("stop web");
+    await update("web:2");
+    await update("web:1", { deploy: { update_config: { order: "stop-first", parallelism: 0 } } });
+  });
   await t.step("a renamed service is refused until its orphan is removed", async () => {
     await write({ site: WEB, mail });
     assert.match(await cli("up", 1), /both have the .*8080.*--remove-orphans removes "web"/);

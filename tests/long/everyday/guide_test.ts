@@ -23,6 +23,7 @@ interface Reader {
 
 const STEPS: Record<string, (reader: Reader) => Promise<void>> = {
   "backups are turned on": turnOnBackups,
+  "the commands in place of docker's own work, also from another folder": replaceDocker,
   "a changed setting is in force": changeSetting,
   "a new tag runs, and rollback returns to the old one": updateTag,
   "pull takes the newer image of a tag": pullImage,
@@ -54,6 +55,14 @@ async function turnOnBackups(reader: Reader): Promise<void> {
   await untilBackedUp(reader, "site.srv.site--node");
   reader.yesterday = new Date().toISOString();
   await run(reader, "rm uploads/logo.png");
+}
+
+async function replaceDocker(reader: Reader): Promise<void> {
+  assert.equal(await run(reader, "hypercore exec -u postgres db id -un"), "postgres\n");
+  await run(reader, "hypercore exec web sh -c 'echo dump | tee /tmp/dump.zip >/proc/1/fd/1'");
+  assert.match(await run(reader, "hypercore cp web:/tmp/dump.zip .; cat dump.zip; rm dump.zip"), /^dump$/m);
+  assert.match(await run(reader, "hypercore logs web"), /dump$/m);
+  assert.match(await run(reader, "cd /; hypercore exec site/db pg_dump shop"), /CREATE TABLE public\.orders/);
 }
 
 async function changeSetting(reader: Reader): Promise<void> {
