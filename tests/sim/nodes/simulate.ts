@@ -1,5 +1,7 @@
+import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { FEW_COLLECTIONS } from "../../runner/jobs.ts";
+import type { FaultName } from "./faults.ts";
 
 const MAIN = fileURLToPath(new URL("./main.ts", import.meta.url));
 /** Start of a round in a timeline. */
@@ -27,4 +29,12 @@ export async function simulate(seed: number, faults: readonly string[] = []): Pr
     ? undefined
     : `${parts.at(-1)}${errors}\nSeed ${seed} fails. To repeat it: ${command}`;
   return { timeline, rounds: parts.length - 1, failure };
+}
+
+/** Asserts that a seed, which also selects the number of copies, passes these rounds. Returns its timeline. */
+export async function survive(seed: number, faults: FaultName[]): Promise<string> {
+  const { failure, rounds, timeline } = await simulate(seed, faults);
+  if (failure !== undefined) assert.fail(failure);
+  assert.equal(rounds, faults.length);
+  return timeline;
 }

@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { survive } from "./simulate.ts";
+
+Deno.test("a seed of real nodes repeats its timeline to the millisecond", async () => {
+  const run = () => survive(2, ["the holder of much data dies", "a storm"]);
+  assert.equal(await run(), await run());
+});
+
+Deno.test("a database that needs both its copies gets a new one, moves and is updated", async () => {
+  await survive(1, [
+    "the holder loses packets until a mirror takes over",
+    "a mirror dies",
+    "the holder returns from a snapshot",
+    "the database moves",
+    "the holder cannot start the database again",
+    "the holder dies, and the database is updated",
+    "clocks jump during an outage",
+    "the holder has a read-only disk",
+    "the holder has a link for small frames",
+    "the holder's copy differs, and it reboots at once",
+    "the holder's file system finds a damaged block, and its successor's an error",
+    "the holder's copy differs, and it reboots while no disk has room",
+  ]);
+});
+
+Deno.test("a database that needs two of three copies keeps the healthy ones", async () => {
+  await survive(3, [
+    "a mirror's disk hangs",
+    "the volume grows while a mirror's agent is away",
+    "the holder's firewall blocks the mirrors' ports",
+    "the target of a move dies",
+    "the holder's file system finds a damaged block, and no disk has room",
+    "two copies outvote a mirror that min_copies needs",
+    "restores are interrupted",
+  ]);
+});
