@@ -24,6 +24,9 @@ services:
       - ./state:/state
       - /srv/uploads:/uploads`;
 const FILES = "conf/site data/inner/rows state /srv/uploads/a";
+/** These machines have no Docker. With only its client, the way back would ask to start the engine. */
+const HIDE_DOCKER =
+  /* bash */ `type -ap docker | while read -r path; do mount --bind /dev/null "$path"; done`;
 const UNCHANGED = /^= web +keep/m;
 
 /** Runs a script that must succeed in a folder of a node. Returns its output. */
@@ -54,6 +57,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
   await n1.load(busyboxImage(), "test/box:1");
   for (const agent of cluster.agents) {
     await agent.host.run("sh", "-c", "mount -t tmpfs -o mode=755 tmpfs /srv && mkdir /srv/shop");
+    await agent.host.run("bash", "-ec", HIDE_DOCKER);
   }
   await run(
     n1,
