@@ -160,8 +160,10 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("another project mounts a covered path, and has its own subfolders covered", async () => {
     await using other = projectOn(n1, "other");
-    other.define({ report: [`${cwd}/rows:/in:ro`], queue: ["./jobs:/jobs"] });
-    assert.match(await other.cli(COVER), /^! report sees the live files that site has/m);
+    other.define({ report: [`${cwd}/rows:/in:ro`, "./jobs:/jobs"] });
+    const output = await other.cli(COVER);
+    assert.match(output, /^! report sees the live files that site has/m);
+    assert.match(output, /pins it to its node.*make it a service of site/);
     assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
       "/in bind",
       "/jobs volume",

@@ -21,7 +21,9 @@ export function useSharedFolders({ application: { services } }: ComposeApplicati
     const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
-    if (namedNode(template) === undefined) template.constraints.push(`node.name=${folder.node}`);
+    // Its other real paths no longer name the node once they are covered.
+    const named = namedNode({ ...template, mounts: [bind.mount] });
+    if (named === undefined) template.constraints.push(`node.name=${folder.node}`);
     return { ...bind, folder };
   });
 }
