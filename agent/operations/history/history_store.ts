@@ -216,12 +216,11 @@ export class HistoryStore implements AsyncDisposable {
 
   /** Writes what is left, and records that the agent was stopped on purpose. */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#saveCoverage(this.#options.nowMs());
-    await Promise.all([
-      this.#events[Symbol.asyncDispose](),
-      this.#incidentFile[Symbol.asyncDispose](),
-      this.#saving,
-    ]);
+    const stoppedAtMs = this.#options.nowMs();
+    await Promise.all([this.#events[Symbol.asyncDispose](), this.#incidentFile[Symbol.asyncDispose]()]);
+    // Last, because it tells the next agent that no line is missing.
+    this.#saveCoverage(stoppedAtMs);
+    await this.#saving;
   }
 
   /** Moves the coverage from `fromMs` on, and the incidents that had not ended by then. */

@@ -111,6 +111,22 @@ Deno.test("a history is read again after a stop or a crash, despite a broken lin
   ]]);
 });
 
+Deno.test("a stop is recorded only after the lines are synced", async () => {
+  await using files = await folder();
+  const store = await files.open();
+  store.addEvent(event("a"));
+  store.putIncident(incident("shop", NOW_MS));
+  const synced: (number | null)[] = [];
+  const { sync } = Deno.FsFile.prototype;
+  Deno.FsFile.prototype.sync = async function () {
+    synced.push((await this.stat()).ino);
+  };
+  await store[Symbol.asyncDispose]().finally(() => Deno.FsFile.prototype.sync = sync);
+  const turnOf = (name: string) => synced.indexOf(Deno.statSync(`${files.dir}/${name}`).ino);
+  assert.deepEqual([turnOf("events.jsonl"), turnOf("incidents.jsonl")].sort(), [0, 1]);
+  assert.equal(turnOf("coverage.json"), 2);
+});
+
 Deno.test("a node gets from another one what its crash has kept from the disk", async () => {
   await using files = await folder();
   const periods = [{ fromMs: NOW_MS - 3_600_000, visibility: Visibility.FULL }];

@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { ignoreMissing, writeAtomically } from "../../../runtime/lib/files.ts";
+import { ignoreMissing, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
 /** Time for which new lines are collected before they are written, milliseconds. */
@@ -19,8 +19,8 @@ export interface LineFileOptions {
 }
 
 /**
- * A file of JSON objects, one per line, that grows at its end. New lines are not synced: after a power failure, the other nodes have
- * the last seconds. Failures of writes are logged, because no call waits for them.
+ * A file of JSON objects, one per line, that grows at its end. New lines are synced only when it is closed: after a power failure, the other
+ * nodes have the last seconds. Failures of writes are logged, because no call waits for them.
  */
 export class LineFile implements AsyncDisposable {
   readonly #path: string;
@@ -63,7 +63,10 @@ export class LineFile implements AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#inTurn(() => this.#flush());
+    return this.#inTurn(async () => {
+      await this.#flush();
+      await syncFile(this.#path).catch(ignoreMissing).catch((error) => this.#warn(error));
+    });
   }
 
   #inTurn<T>(work: () => Promise<T>): Promise<T> {
@@ -114,11 +117,14 @@ export class LineFile implements AsyncDisposable {
       await this.#shrinkIfFull();
       [this.#isClean, this.#hasFailed] = [true, false];
     } catch (error) {
-      if (!this.#hasFailed) {
-        this.#options.log.warn("cannot write the history", { file: this.#path, error: reasonOf(error) });
-      }
+      this.#warn(error);
       [this.#isClean, this.#hasFailed] = [false, true];
     }
+  }
+
+  #warn(error: unknown): void {
+    if (this.#hasFailed) return;
+    this.#options.log.warn("cannot write the history", { file: this.#path, error: reasonOf(error) });
   }
 }
 
