@@ -65,6 +65,20 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     assert.equal(await site.compose("exec", "web", ...READ), "2");
   });
 
+  await t.step("down, build and up update a project that has moved in with real paths", async () => {
+    await docker.load(version("base"), "test/base:1");
+    const notes = await create(
+      "notes",
+      `services: { web: { build: ., image: test/notes, ${QUICK}, volumes: ["./data:/data"] } }`,
+      { Dockerfile: "FROM test/base:1\nCOPY page /www/index.html\n", page: "first" },
+    );
+    await notes.compose("up", "--detach", "--build");
+    await cli(notes, MOVE);
+    await Deno.writeTextFile(`${notes.dir}/page`, "second");
+    for (const command of ["down", "build", "up"]) await cli(notes, [command]);
+    assert.equal(await agent.ok("exec", "notes/web", ...READ), "second");
+  });
+
   const db = `{ image: "test/db:\${TAG:-stable}", ${QUICK}, volumes: ["data:/data"] }`;
   const shop = await create("shop", `services: { db: ${db}, old: ${db} }\nvolumes: { data: }`);
 

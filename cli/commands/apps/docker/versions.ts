@@ -3,6 +3,7 @@
 import { ConnectError } from "@connectrpc/connect";
 import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { BUILT_REGISTRY } from "../../../../runtime/image/reference.ts";
 import type { Api } from "../../../client/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
@@ -15,11 +16,14 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   const { project: { application }, known, options, api, io } = deployment;
   if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
   const imageRefs = application.services.map(({ template }) => template!.imageRef);
-  const service = await serviceWithOtherVersion(application.name, {
-    engine: DockerEngine.find(io)!,
-    api,
-    imageRefs,
-  });
+  const engine = DockerEngine.find(io)!;
+  // What "hypercore build" has left in Docker is the version that is about to run.
+  const builds = await engine.inspect(
+    "image",
+    imageRefs.filter((ref) => ref.startsWith(`${BUILT_REGISTRY}/`)),
+  );
+  const acceptedIds = builds.map(({ Id }) => Id);
+  const service = await serviceWithOtherVersion(application.name, { engine, api, imageRefs, acceptedIds });
   if (service === undefined) return;
   await insist(
     formatLines([
@@ -34,10 +38,19 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   );
 }
 
-/** Returns the name of a service whose container or tag in Docker may have another version than it last ran in the cluster. `imageRefs` limits the search. */
+interface VersionSearch {
+  engine: DockerEngine;
+  api: Api;
+  /** If given, services with other images are left out. */
+  imageRefs?: readonly string[];
+  /** Ids of Docker's images that do not count as another version. */
+  acceptedIds?: readonly string[];
+}
+
+/** Returns the name of a service whose container or tag in Docker may have another version than it last ran in the cluster. */
 export async function serviceWithOtherVersion(
   application: string,
-  { engine, api, imageRefs }: { engine: DockerEngine; api: Api; imageRefs?: readonly string[] },
+  { engine, api, imageRefs, acceptedIds = [] }: VersionSearch,
 ): Promise<string | undefined> {
   const { images } = await api.client(AppService).listServiceImages({ application });
   const containers = (await engine.containers()).filter((each) =>
@@ -55,7 +68,7 @@ export async function serviceWithOtherVersion(
     ];
     const pulled = tagged.filter(({ RepoDigests }) => RepoDigests?.some((each) => each.endsWith(digest)));
     const others = [...tagged.map(({ Id }) => Id), ...own.map(({ Image }) => Image)]
-      .filter((id) => !pulled.some(({ Id }) => Id === id));
+      .filter((id) => !acceptedIds.includes(id) && !pulled.some(({ Id }) => Id === id));
     if (others.length === 0) continue;
     const variant = await variantOf(image, api);
     if (variant instanceof ConnectError || others.some((id) => !variant.ids.includes(id))) return service;
