@@ -4,6 +4,7 @@ import { isRoutable } from "../../../cluster/state/core/instances.ts";
 import { holderAmong } from "../../../network/entry/core/election.ts";
 import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/published.ts";
 import { isInGroup } from "../../../scheduling/moves/core/home_groups.ts";
+import { isPortable } from "../../../spec/folders.ts";
 import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
 import { entryNodes } from "./entry_findings.ts";
 import type { Finding } from "./finding.ts";
@@ -11,6 +12,8 @@ import { ownerOf } from "./findings.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
 const EFFECT = `public ones all appear as ${STAND_IN_ADDRESS}`;
+
+type Cluster = Pick<Snapshot, "nodes" | "workloads" | "homes">;
 
 /** A floating address, or {@linkcode COMMAND}, and its holder. */
 interface WayIn {
@@ -23,8 +26,9 @@ interface Scene {
   name: string;
   /** The nodes on which it runs. */
   hosts: readonly NodeInfo[];
-  /** The node to which it returns, and the application whose home that is. */
-  home?: { node: NodeInfo; application: string };
+  /** One of its replicas. */
+  workload: WorkloadInfo;
+  cluster: Cluster;
   live: readonly NodeInfo[];
   ways: readonly WayIn[];
 }
@@ -36,9 +40,8 @@ type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
  * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
  * remark, because nothing tells which nodes they use. Also warns of ports that only one machine can open.
  */
-export function visitorFindings(
-  { nodes, workloads, homes }: Pick<Snapshot, "nodes" | "workloads" | "homes">,
-): Finding[] {
+export function visitorFindings(cluster: Cluster): Finding[] {
+  const { nodes, workloads } = cluster;
   const live = [...nodes.values()].filter(({ life }) => life === "live");
   const entries = entryNodes(live);
   const ways = subjectsOf(entries).flatMap((address) => {
@@ -51,7 +54,7 @@ export function visitorFindings(
   return [...Map.groupBy(running, serviceName)].flatMap(([name, replicas]) => {
     const hosts = [...new Set(replicas.map(({ nodeId }) => nodes.get(nodeId!)!))];
     const { publish, ownPorts } = replicas[0].request;
-    const scene = { name, hosts, home: homeOf(replicas[0], { nodes, homes }), live, ways };
+    const scene = { name, hosts, workload: replicas[0], cluster, live, ways };
     const losses = [
       ...publish.filter(({ hostAddress }) => !isLoopback(hostAddress)).flatMap((given) => {
         const port = hostPortsOf(given);
@@ -84,7 +87,9 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
     text: `visitors lose their address, because ${node.name} ${
       address === COMMAND ? "runs the entry command" : `has ${address}`
     } and ${name} runs on ${hostNames}: ${EFFECT}`,
-    remedy: `${placementAdvice(scene, node)}, or publish the port on 127.0.0.1 if only the nodes need it`,
+    remedy: `if that lasts, ${
+      placementAdvice(scene, node)
+    }, or publish the port on 127.0.0.1 if only the nodes need it`,
   }));
   const mayUseAnyNode = port.hostAddress === undefined && ways.every(({ address }) => address === COMMAND);
   if (losses.length === 0 && mayUseAnyNode && hosts.length < live.length) {
@@ -93,25 +98,26 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
   return [...losses, ...ipv6Losses(port, { ...scene, ways })];
 }
 
-function homeOf(
-  { request }: WorkloadInfo,
-  { nodes, homes }: Pick<Snapshot, "nodes" | "homes">,
-): Scene["home"] {
-  const home = homes?.find(({ isLost, groups }) =>
-    !isLost && groups.some((each) => isInGroup(request, each))
-  );
-  const node = home && nodes.get(home.nodeId);
-  return node && { node, application: home.application };
+/** Returns the node to which a workload returns, whose home that is, and whether something keeps its group there. */
+function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Cluster) {
+  for (const { application, nodeId, isLost, groups } of homes) {
+    const group = groups.find((each) => isInGroup(request, each));
+    const node = nodes.get(nodeId);
+    if (isLost || group === undefined || node === undefined) continue;
+    const isTied = workloads.some((each) => isInGroup(each.request, group) && !isPortable(each.request));
+    return { node, application, isTied };
+  }
 }
 
 /** Advises no move away from a home, because that ends the failback, and leaves a covered folder without its files. */
-function placementAdvice({ name, hosts, home }: Scene, target: NodeInfo): string {
-  if (home === undefined || home.node === target) {
-    return `if that lasts, run "hypercore move ${name} --to ${target.name}"`;
-  }
-  return hosts.includes(home.node)
-    ? `if that lasts, make ${target.name} its home with "hypercore checkout ${home.application} FOLDER" as root there`
-    : `check again once it is back on its home ${home.node.name}`;
+function placementAdvice({ name, hosts, workload, cluster }: Scene, target: NodeInfo): string {
+  const home = homeOf(workload, cluster);
+  const moveTo = (node: NodeInfo) => `run "hypercore move ${name} --to ${node.name}"`;
+  if (home === undefined || home.node === target) return moveTo(target);
+  if (!hosts.includes(home.node)) return `${moveTo(home.node)} once that node, its home, is well`;
+  return home.isTied
+    ? `send its visitors to ${home.node.name}, which it cannot leave`
+    : `make ${target.name} its home with "hypercore checkout ${home.application} FOLDER" as root there`;
 }
 
 /** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */

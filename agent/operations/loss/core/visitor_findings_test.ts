@@ -14,6 +14,8 @@ interface Setup {
   home?: string;
   /** The slot that returns to the home; that of the service by default. */
   returning?: string;
+  /** The only node on which it may run. */
+  node?: string;
   /** What n1 holds. */
   way?: string;
   publish?: MessageInitShape<typeof PublishedPortSchema>[];
@@ -35,7 +37,7 @@ function lines(hosts: string[], setup: Setup = {}): string {
     });
   });
   const replica = { application: "shop", service: "web", slotId: "web" };
-  const request = create(VmSpawnRequestSchema, { replica, publish, ownPorts });
+  const request = create(VmSpawnRequestSchema, { replica, publish, ownPorts, node: setup.node });
   const state = create(WorkloadStateSchema, { status: "running", sourceRequest: request });
   const workloads = hosts.map((nodeId) => fake<WorkloadInfo>({ name: "web", nodeId, request, state }));
   const groups = [create(HomeGroupSchema, { slotIds: [setup.returning ?? replica.slotId] })];
@@ -84,7 +86,8 @@ Deno.test("check names the ports that are relayed or proxied on the service's ow
 Deno.test("check advises no move that would keep a service from its home", () => {
   const advice = (setup: Setup) => lines(["n2"], { way: "10.0.0.100", ...setup });
   assert.match(advice({ home: "n2" }), /\. if that lasts, make n1 its home with "hypercore checkout shop /);
-  assert.match(advice({ home: "n3" }), /\. check again once it is back on its home n3, or publish/);
+  assert.match(advice({ home: "n3" }), /move shop\/web --to n3" once that node, its home, is well/);
+  assert.match(advice({ home: "n2", node: "n2" }), /send its visitors to n2, which it cannot leave/);
   assert.match(advice({ home: "n1" }), /move shop\/web --to n1/);
   assert.match(advice({ home: "n2", returning: "db" }), /move shop\/web --to n1/);
 });
