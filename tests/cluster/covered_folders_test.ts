@@ -149,13 +149,15 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("the plan says that a folder without a mounted path gets no protection", async () => {
     await using feed = projectOn(n1, "feed");
-    const line = /^ {2}\S+ stays on this machine, without mirror or backup: no service mounts/m;
+    const line = /^= does not cover \S+: files that you save there get no mirror or backup$/m;
     feed.define({ db: ["/rows"] });
     for (const flag of ["--copies 2", "--backup every=1h"]) {
       assert.match(await feed.cli(`up --dry-run ${flag}`), line);
       assert.doesNotMatch(await cli(`up --dry-run ${flag}`), line);
     }
     assert.doesNotMatch(await feed.cli("up --dry-run"), line);
+    feed.define({ db: ["/rows", `${feed.dir}:/around:ro`] }, { "x-hypercore": { backup: { every: "1h" } } });
+    assert.match(await feed.cli("up --dry-run"), line);
   });
 
   await step("another project mounts a covered path, and has its own subfolders covered", async () => {

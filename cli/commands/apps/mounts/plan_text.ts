@@ -1,13 +1,13 @@
 /** Shows what becomes of each path, in the plan of a deployment. */
 
 import { relative } from "node:path";
-import { overlaps } from "../../../../agent/spec/folders.ts";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
 import type { PlannedReach } from "../consent.ts";
 import type { Mounting } from "../deployment.ts";
-import { copiesOf } from "../protection.ts";
+import { copiesOf, isProtected, protectionOf } from "../protection.ts";
 import type { Paragraph } from "../question.ts";
 import type { PathRow } from "./decide.ts";
 import type { MountPlan } from "./mod.ts";
@@ -37,7 +37,7 @@ export function shownPaths(
   plan: MountPlan,
   { reaches, ...mounting }: Mounting & { reaches: readonly PlannedReach[] },
 ): ShownPath[] {
-  const { project: { application }, known, options } = mounting;
+  const { project: { application }, known } = mounting;
   const reachesOf = ({ path }: PathRow) => reaches.filter((each) => nodePathOf(each) === path);
   const isAllowedNow = (row: PathRow) =>
     bindsIn(row, application).some(({ mount }) =>
@@ -50,7 +50,7 @@ export function shownPaths(
   const needsConsent = (row: PathRow) =>
     reachesOf(row).some(({ isNew }) => isNew || isAllowedNow(row)) || isLeftOut(row);
   const isNew = isFirst || plan.allowances.length > 0 || plan.rows.some(needsConsent);
-  if (!isNew && !(options.verbose ?? options.dryRun ?? options.copies ?? options.backup)) return [];
+  if (!isNew && !asksForPaths(mounting)) return [];
   // A path has one row here, even if some services get copies of it.
   const rows = Array.from(Map.groupBy(plan.rows, ({ path }) => path).values(), (all) => ({
     ...all.find(({ kind }) => kind !== "sent") ?? all[0],
@@ -104,24 +104,26 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
   };
 }
 
-/** Tells root, who asks for copies or backups, that these leave out the project's folder. No row does if no path in it is mounted. */
-export function unmountedFolderParagraph(
-  { rows }: MountPlan,
-  { project: { folder }, known, options: { copies = 1, backup }, isAtHome }: Mounting,
-): Paragraph | undefined {
-  const isAsked = copies > 1 || (backup !== undefined && backup.everySeconds !== 0);
-  const paths = [
-    ...rows,
+/** Tells root that the project's copies or backups leave out its whole folder, as they do if it has only named volumes. */
+export async function uncoveredFolderParagraph(
+  { newFolders }: MountPlan,
+  mounting: Mounting,
+): Promise<Paragraph | undefined> {
+  const { project: { folder, application }, known, isAtHome } = mounting;
+  if (!isAtHome || (known.isDeployed && !asksForPaths(mounting))) return undefined;
+  const covered = [
     ...known.folders?.volumes ?? [],
     ...known.shared.filter(({ node }) => node === known.node),
   ];
-  if (!isAtHome || !isAsked || paths.some(({ path }) => overlaps(path, folder))) return undefined;
-  return {
-    text: `  ${
-      printable(folder, Infinity)
-    } stays on this machine, without mirror or backup: no service mounts a path in it\n`,
-    needsConsent: false,
-  };
+  if (commonFolder([folder], [...newFolders, ...covered.map(({ path }) => path)])) return undefined;
+  const wanted = await protectionOf(application, mounting);
+  if (!application.services.some((service) => isProtected(service, wanted))) return undefined;
+  const line = `= does not cover ${folder}: files that you save there get no mirror or backup`;
+  return { text: `${printable(line, Infinity)}\n`, needsConsent: false };
+}
+
+function asksForPaths({ options }: Mounting): boolean {
+  return Boolean(options.verbose ?? options.dryRun ?? options.copies ?? options.backup);
 }
 
 function protectionOfRow(

@@ -16,7 +16,7 @@ import type { JointMove } from "../docker/survey.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
 import { diskChangeParagraph } from "../mounts/disks.ts";
-import { pathsParagraph, shownPaths, unmountedFolderParagraph } from "../mounts/plan_text.ts";
+import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/plan_text.ts";
 import { checkProjectFolder, planHome } from "../mounts/home.ts";
 import { confirmGrants, confirmReverts } from "../mounts/home_questions.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
@@ -86,7 +86,7 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
     showsReaches ? consent.paragraphBesidePaths : undefined,
     copying,
     pathsParagraph(paths, project),
-    unmountedFolderParagraph(mounts, deployment),
+    await uncoveredFolderParagraph(mounts, deployment),
     cover.paragraph,
     mounts.sharing,
     moving?.paragraph,
