@@ -1,9 +1,9 @@
 /** Compares Docker's images with those that ran in the cluster. */
 
 import { ConnectError } from "@connectrpc/connect";
+import { builtImage } from "../../../../agent/storage/images/built_images.ts";
 import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { BUILT_REGISTRY } from "../../../../runtime/image/reference.ts";
 import type { Api } from "../../../client/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
@@ -20,7 +20,7 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   // What "hypercore build" has left in Docker is the version that is about to run.
   const builds = await engine.inspect(
     "image",
-    imageRefs.filter((ref) => ref.startsWith(`${BUILT_REGISTRY}/`)),
+    application.services.map(({ name }) => builtImage(application.name, name)),
   );
   const acceptedIds = builds.map(({ Id }) => Id);
   const service = await serviceWithOtherVersion(application.name, { engine, api, imageRefs, acceptedIds });
