@@ -49,7 +49,9 @@ export class StallWatch implements Disposable {
   async #measure(): Promise<number> {
     const mount = this.#mount;
     const nowMs = performance.now();
-    const isUsed = mount.isOpen && this.#running().length > 0;
+    // A new agent finds workloads on a mount that it has not opened yet.
+    const isInherited = this.#wellMs === undefined && hasImage(mount.value);
+    const isUsed = (mount.isOpen || isInherited) && this.#running().length > 0;
     const unansweredMs = isUsed ? await mount.copy.holder.unansweredMs() : 0;
     if (unansweredMs < Infinity) this.#wellMs = Math.max(this.#wellMs ?? -Infinity, nowMs - unansweredMs);
     return nowMs - (this.#wellMs ??= nowMs);
