@@ -237,6 +237,16 @@ async function removeSite(world: World): Promise<void> {
     await world.pass(1_000);
   }
   assert(await world.operate(machines[0], "down site"), "the removal of the site fails");
+  // A machine that could not delete a replaced container tries again after a pause.
+  const lists = () => Promise.all(machines.map(({ containers }) => containers.list()));
+  for (
+    let waitedMs = 0;
+    (await lists()).flat().some(({ image }) => image === SITE_IMAGE);
+    waitedMs += 1_000
+  ) {
+    assert(waitedMs < 2 * RETURN_MS, "a container of the site stays after its removal");
+    await world.pass(1_000);
+  }
 }
 
 /** Returns the names of the machines and the ids of the site's replicas that run there. */
