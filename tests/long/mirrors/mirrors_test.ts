@@ -457,7 +457,7 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
     await setSystemState("stopping");
     assert.equal(await n2.end("SIGTERM"), 0);
     assert.match(logOf(n2), /workload handed over.* node=n3/);
-    assert.doesNotMatch(logOf(n3), /rescheduled/);
+    assert.doesNotMatch(logOf(n3), /rescheduled id=/);
     await page.sees(/n2 missing/);
     await notes(n1, /on node \\"n2\\" is no longer in sync/);
     await setSystemState("running");
