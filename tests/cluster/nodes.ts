@@ -237,7 +237,7 @@ async function startTestNode(
 /** Finds the components of a node that tests reach into. */
 export function handlesOf({ features }: RunningNode): Handles {
   const having = <T>(key: string) => features.find((feature) => key in feature) as T;
-  const { offsite, offsiteRecords } = having<Handles>("offsite");
+  const { offsite, offsiteRecords } = having<Handles>("offsiteRecords");
   const { registers } = having<Handles>("registers");
   return {
     calls: having<Handles>("answers").calls,

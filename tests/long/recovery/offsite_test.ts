@@ -20,7 +20,7 @@ const KIND = Deno.env.get("HYPERCORE_TARGET") ?? "sftp";
 class Lab implements AsyncDisposable {
   readonly printed: string[] = [];
   /** Time by which backups become due. */
-  clockMs = 1_000;
+  clockMs = Date.now();
   readonly #stack = new AsyncDisposableStack();
 
   constructor(readonly target: TestTarget) {
@@ -49,7 +49,7 @@ class Lab implements AsyncDisposable {
 
   async json(node: TestNode, line: string, stdin = "") {
     const { code, out, err } = await this.cli(node, `${line} --json`, stdin);
-    assert.equal(code, 0, err);
+    assert.equal(code, 0, out + err);
     return JSON.parse(out);
   }
 
