@@ -19,6 +19,8 @@ const DIGESTS = ["accounts", "branches", "tellers"]
 export class Table {
   #rows = 0;
   #digests = "";
+  /** Standard error of the latest query. */
+  #error = "";
 
   /**
    * `id` changes when another workload takes over the database. `client` is the workload that runs the client programs; by
@@ -51,7 +53,10 @@ export class Table {
     while (!isDone) {
       const row = this.#rows;
       const sql = `insert into t select ${row} where not exists (select from t where row = ${row}); select 1`;
-      await until("the database confirms a row", async () => (await this.#query(sql)).trim() === "1");
+      await until(
+        () => `the database confirms a row: ${this.#error}`,
+        async () => (await this.#query(sql)).trim() === "1",
+      );
       this.#rows++;
     }
     return await watched;
@@ -69,7 +74,8 @@ export class Table {
   }
 
   async #query(sql: string): Promise<string> {
-    const { code, out } = await this.agent.cli(["exec", this.client ?? this.id, "psql", "-qAtc", sql]);
+    const { code, out, err } = await this.agent.cli(["exec", this.client ?? this.id, "psql", "-qAtc", sql]);
+    this.#error = err;
     return code === 0 ? out : "";
   }
 
