@@ -70,7 +70,11 @@ export class HeldVolume {
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
     upkeep: { everyMs: UPKEEP_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
-    compare: { everyMs: UPKEEP_MS, retryMs: RETRY_MS, work: () => this.#compareIfDue() },
+    compare: {
+      everyMs: UPKEEP_MS,
+      retryMs: RETRY_MS,
+      work: () => this.repairs.compareIf(() => this.#isComparisonDue),
+    },
   };
   #hasEnded = false;
   /** Why the volume must not be mounted now. */
@@ -422,11 +426,11 @@ export class HeldVolume {
     if (!this.#isBusy) await conversions.convertIfDue();
   }
 
-  async #compareIfDue(): Promise<void> {
+  get #isComparisonDue(): boolean {
     const { value } = this.mount;
-    if (!this.#mayRepair || mirrorsInSync(value).length === 0) return;
+    if (!this.isHeld || !this.#mayRepair || mirrorsInSync(value).length === 0) return false;
     const { comparedAtMs, differingBlocks } = value.mirroring!;
     const isInDoubt = differingBlocks === 0 && mirrorsInSync(value).some(({ id }) => isDisputed(value, id));
-    if (isInDoubt || Math.abs(Date.now() - comparedAtMs) > COMPARE_MS) await this.repairs.compare();
+    return isInDoubt || Math.abs(Date.now() - comparedAtMs) > COMPARE_MS;
   }
 }

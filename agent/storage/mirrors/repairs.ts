@@ -1,6 +1,7 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { type PassOptions, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
@@ -69,6 +70,8 @@ export class Repairs {
   readonly #missing = new Set<string>();
   /** Ids of the mirrors that the latest comparison has outvoted. They stay disputed, but cast no doubt on this copy. */
   #outvoted: string[] = [];
+  /** A second comparison would take the first one's unfinished result for an old dispute. */
+  readonly #comparing = new Semaphore(1);
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
   /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
@@ -197,7 +200,17 @@ export class Repairs {
   }
 
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
-  async compare(signal?: AbortSignal): Promise<Record<string, number>> {
+  compare(signal?: AbortSignal): Promise<Record<string, number>> {
+    return this.#comparing.run(() => this.#compare(signal), signal);
+  }
+
+  /** Like {@linkcode compare}, if `isDue` holds once no other comparison is running. */
+  async compareIf(isDue: () => boolean): Promise<void> {
+    using _turn = await this.#comparing.acquire();
+    if (isDue()) await this.#compare();
+  }
+
+  async #compare(signal?: AbortSignal): Promise<Record<string, number>> {
     const mount = this.#mount;
     const { name, primary } = mount;
     const mirrors = mirrorsInSync(mount.value);

@@ -92,6 +92,8 @@ export const OF_DAMAGE = {
     async story(world, { holder, mirror }) {
       await setMinCopies(world, 3);
       await findDifference(world, mirror);
+      // No comparison of the supervision may undo the verdict meanwhile.
+      await world.pass(REACTION_MS);
       await setMinCopies(world, world.options.minCopies);
       await world.operate(holder, `volume compare ${VOLUME}`);
       await world.heal();

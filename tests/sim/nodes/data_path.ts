@@ -25,6 +25,9 @@ const DAEMON_MS = [20, 300] as const;
 /** Shortest and longest step of a transfer between copies, milliseconds. */
 const TRANSFER_MS = [1, 40] as const;
 
+/** Duration of the comparison with one mirror, milliseconds. */
+const COMPARISON_MS = 6_000;
+
 /** What a machine knows of a copy's writes, by the scheduler's clock. */
 interface Flow {
   /** When the last write of a primary arrived. */
@@ -178,7 +181,11 @@ export class DataPath extends MemoryBlockStore {
           grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
           fetch: (peer, options) => outside(() => holder.fetch(via(peer), ofAgent(options))),
           trackWrites: (peers, signal) => outside(() => holder.trackWrites(peers.map(via), signal)),
-          compare: (peer, options) => outside(() => holder.compare(via(peer), options)),
+          compare: async (peer, options) => {
+            // Long enough for the supervision to see the state between two mirrors.
+            await sleep(COMPARISON_MS, options.signal);
+            return await outside(() => holder.compare(via(peer), options));
+          },
           catchUp: (peer, options) => outside(() => holder.catchUp(via(peer), ofAgent(options))),
         },
       }),
