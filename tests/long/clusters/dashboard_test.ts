@@ -58,7 +58,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   const page = await browser.open((await n1.ok("dashboard")).trim(), { width: 1280, height: 1600 });
 
   await step(t, "a link from the command line logs in", async () => {
-    await page.sees(/3 all live[^]*n3/);
+    await page.sees(/3 live[^]*n3/);
     await page.run(axe.source);
     await accessible(page, "Cluster");
     await page.run('location.hash = "#/nodes/n1"');
@@ -201,8 +201,8 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.run(axe.source);
     await page.click("Events");
     await page.click("Search");
-    await page.tab.keyboard.sendCharacter("ledger/db.1 started");
-    await page.sees(new RegExp(`started on ${heir.name}[^]*started on ${dead.name}`));
+    await page.tab.keyboard.sendCharacter("ledger/db.1 spawned");
+    await page.sees(new RegExp(`spawned on ${heir.name}[^]*spawned on ${dead.name}`));
     await page.run('location.hash = "#/apps/ledger"');
     await page.click("Log at that time");
     await page.sees(new RegExp(`Until [^]*${dead.name} could not be asked`));

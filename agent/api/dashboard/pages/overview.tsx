@@ -40,7 +40,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
         <Tile
           title="Nodes"
           value={`${live.length}`}
-          detail={live.length < nodes.length ? `of ${nodes.length}` : "all live"}
+          detail={live.length < nodes.length ? `of ${nodes.length}` : "live"}
         />
         <Tile
           title="Workloads"
