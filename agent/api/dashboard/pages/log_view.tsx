@@ -30,7 +30,8 @@ export function LogView(
     if (isFollowing && box.current) box.current.scrollTop = box.current.scrollHeight;
   }, [shown, isFollowing]);
   const scrolled = () => {
-    const { scrollTop, scrollHeight, clientHeight } = box.current!;
+    if (box.current === null) return; // the event can come after the user has left the page
+    const { scrollTop, scrollHeight, clientHeight } = box.current;
     setFollowing(scrollHeight - clientHeight - scrollTop < NEAR_END);
   };
   if (status === "denied") {
