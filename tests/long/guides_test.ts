@@ -33,8 +33,9 @@ interface Tutorial {
 const composeFileOf = (page: string) => codeBlocks(page).find(({ language }) => language === "yaml")!.text;
 const COMPOSE_FILE = composeFileOf("docs/guides/applications.md");
 const IN_GUESTBOOK = "export COMPOSE_FILE=examples/guestbook/compose.yaml";
+/** It has the image to which the page on the API has updated that service, because `up` would ask before it goes back. */
 const SHOP =
-  '{ services: { web: { image: "nginx:1", volumes: ["uploads:/uploads"] } }, volumes: { uploads: {} } }';
+  '{ services: { web: { image: "nginx:2", volumes: ["uploads:/uploads"] } }, volumes: { uploads: {} } }';
 const BACK_UP_UPLOADS = `echo '${SHOP}' >compose.yaml; hypercore up --backup every=1h
   hypercore exec shop/web sh -c 'mkdir /uploads/2025; echo logo >/uploads/logo.png'; hypercore backup shop
   hypercore exec shop/web rmdir /uploads/2025`;

@@ -216,11 +216,13 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
   await step(t, "so does the start page of the dashboard, with one click at most", async () => {
     await using browser = await Browser.start((...command) => others[0].host.spawn(...command));
     const page = await browser.open((await others[0].ok("dashboard")).trim());
-    const period = "\\s+\\w+ [\\d:]{8}[^\\n]*\\s+shop: [^\\n]*";
-    await page.sees(new RegExp(`${node} failed${period}web\\s+down for up to \\d`));
+    const period = "\\s+\\w+ [\\d:]{8}[^\\n]*\\s+";
+    await page.sees(new RegExp(`${node} failed${period}shop/web\\s+down for up to \\d.*\\s+shop: Node`));
     if ((await page.text()).includes("Show earlier incidents")) await page.click("Show earlier incidents");
-    await page.sees(new RegExp(`Failed update${period}rolled back to revision 1. There was no outage`));
-    await page.sees(new RegExp(`Out of memory${period}web\\s+down for about \\d`));
+    await page.sees(
+      new RegExp(`Failed update${period}shop: .*rolled back to revision 1. There was no outage`),
+    );
+    await page.sees(new RegExp(`Out of memory${period}shop/web\\s+down for about \\d.*\\s+shop: "web"`));
   });
 
   await step(t, "so does the dead node after its return", async () => {

@@ -12,8 +12,8 @@ import { commandLine } from "../../e2e/support/processes.ts";
 /** Long enough for a backup or recovery of a database and its image on a busy machine, milliseconds. */
 const LONG_MS = 600_000;
 const DOCUMENTED_TARGET = "sftp:backup@nas.example.com:/srv/hypercore";
-/** The blocks of shell commands in the documentation, in its order. */
-const [SET, RECOVER, RESTORE, PLAIN] = Array.from(
+/** The blocks of shell commands in the documentation, in its order. offsite_restore_test.ts covers the third. */
+const [SET, RECOVER, , RESTORE, PLAIN] = Array.from(
   Deno.readTextFileSync(new URL("../../../docs/guides/offsite.md", import.meta.url)).matchAll(
     /```sh\n([^]*?)```/g,
   ),
