@@ -43,6 +43,7 @@ export interface EngineContext {
   io: Pick<
     ContainerIo,
     | "attached"
+    | "betweenExecStarts"
     | "exitCodes"
     | "logPath"
     | "prepare"

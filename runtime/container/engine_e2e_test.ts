@@ -184,6 +184,27 @@ Deno.test("a command can wait for the end of a pause, which ends with its agent"
   await next.remove(id, { graceMs: 0 });
 });
 
+Deno.test("a pause waits for the start of a command", async () => {
+  const bench = await sharedBench();
+  const { engine, client: { tasks } } = bench;
+  const id = bench.id();
+  await engine.create(bench.spec(id));
+  const { exec } = tasks;
+  let pausing: Promise<void> | undefined;
+  tasks.exec = async (...args) => {
+    tasks.exec = exec;
+    pausing = engine.pause(id);
+    for (let look = 0; look < 50; look++) assert.equal((await engine.get(id)).status, "running");
+    return await exec(...args);
+  };
+  await using session = await engine.exec(id, { args: ["true"] });
+  await pausing;
+  assert.deepEqual(await engine.resume(id), { wasRunning: false });
+  await Array.fromAsync(session.output);
+  assert.equal(await session.exitCode, 0);
+  await engine.remove(id, { graceMs: 0 });
+});
+
 Deno.test("a paused container, and one that ignores its stop signal, are removed", async () => {
   const bench = await sharedBench();
   const { engine } = bench;

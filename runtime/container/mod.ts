@@ -221,7 +221,9 @@ export class ContainerdEngine implements ContainerEngine {
           throw new RuntimeError("precondition", `Cannot pause container "${id}": it is not running`);
         }
         this.#pauseGuards.add(id);
-        await pauseTask(this.#context.client, id, { signal });
+        const { client, io } = this.#context;
+        // The shim of containerd 1.6.20 has hung during a pause, so it gets one such change at a time.
+        await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
       },
     });
   }
@@ -233,7 +235,11 @@ export class ContainerdEngine implements ContainerEngine {
           if (error instanceof RuntimeError && error.code === "not-found") await this.#pauseGuards.remove(id);
           throw error;
         });
-        if (status === "paused") await this.#context.client.tasks.resume({ containerId: id }, { signal });
+        // A task whose shim does not answer is listed as missing, but may well be paused.
+        const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
+        if (status === "paused" || isSilent) {
+          await this.#context.client.tasks.resume({ containerId: id }, { signal });
+        }
         await this.#pauseGuards.remove(id);
         return { wasRunning: status === "running" };
       },

@@ -100,6 +100,11 @@ export class Execs implements AsyncDisposable {
     }
   }
 
+  /** Runs `work` while no process is starting in a container. Throws `canceled` if `signal` aborts before its turn. */
+  betweenStarts(id: string, work: () => Promise<void>, signal: AbortSignal): Promise<void> {
+    return this.#starts.run(id, work, { signal });
+  }
+
   /** Kills the processes, except for detached ones and the shells of health checks, which the next agent resumes. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#leftovers[Symbol.asyncDispose]();

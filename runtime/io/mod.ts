@@ -227,6 +227,11 @@ export class ContainerIo implements AsyncDisposable {
     return await this.#execs.exec(checkedId(id), options, relay);
   }
 
+  /** See {@linkcode Execs.betweenStarts}. */
+  betweenExecStarts(id: string, work: () => Promise<void>, signal: AbortSignal): Promise<void> {
+    return this.#execs!.betweenStarts(id, work, signal);
+  }
+
   /** See `ContainerEngine.attach`. Throws `precondition` if the container is not running. */
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
     checkCount(options.tail, "tail");
