@@ -42,7 +42,7 @@ export async function startHypercore(owned: AsyncDisposableStack): Promise<Engin
   await Deno.mkdir(dir);
   agent.flags = ["--profile", "lan"];
   await agent.run();
-  await new Allowlist({ dataDir: agent.dataDir }).add([dir, "host-network", "host-pid", "privileged"]);
+  await new Allowlist({ dataDir: agent.dataDir }).add(["host-network", "host-pid", "privileged"]);
   return {
     host: agent.host,
     registry: await registryOn(agent.host, owned),
