@@ -202,7 +202,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.click("Events");
     await page.click("Search");
     await page.tab.keyboard.sendCharacter("ledger/db.1 spawned");
-    await page.sees(new RegExp(`spawned on ${heir.name}[^]*spawned on ${dead.name}`));
+    await page.sees(new RegExp(`spawned from \\S+ ${heir.name}[^]*spawned from \\S+ ${dead.name}`));
     await page.run('location.hash = "#/apps/ledger"');
     await page.click("Log at that time");
     await page.sees(new RegExp(`Until [^]*${dead.name} could not be asked`));
