@@ -198,12 +198,13 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
     // A cordoned node keeps its workloads, but not the address.
     await n1.run("hypercore cordon n1");
     await untilLogged(ADDRESS, STAND_IN_ADDRESS);
-    const warning = /^warning +visitors site +at port 80, visitors lose .*"(hypercore move [^"]+)"/m;
-    const [, remedy] = await until(
+    const warning =
+      /^warning +visitors site +at port 80, visitors lose .*make (\w+) its home with "([^"]+)"/m;
+    const [, node, remedy] = await until(
       "check warns",
       async () => warning.exec((await n2.attempt("hypercore check")).out),
     );
-    await n1.run(remedy);
+    await machines.find(({ agent }) => agent.name === node)!.run(remedy.replace("FOLDER", "site"));
     await untilLogged(ADDRESS, VISITOR);
   });
 

@@ -228,7 +228,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   await step(t, "a token with a scope sees the troubles and the past of its applications only", async () => {
     await logIn(page, (await n1.ok("token", "create", "ci", "--role", "operate", "--scope", "notes")).trim());
     await page.click("Cluster");
-    await page.sees(/no service waits for it[^]*notes: its last update failed[^]*Failed update[^]*notes\/db/);
+    await page.sees(/notes: its last update failed[^]*no service waits for it[^]*Failed update[^]*notes\/db/);
     assert.doesNotMatch(await page.text(), /ledger|shop|printer|Cannot (show|answer)/);
     await page.click("notes");
     await page.sees(/Failed update[^]*No copy[^]*line \d+/);
