@@ -1,3 +1,5 @@
+import { normalize } from "node:path";
+import { isWithin } from "../../runtime/volumes/names.ts";
 import type { Service, Step } from "./scenario.ts";
 
 /** A fact with its two values; `absent` if one side does not have it. */
@@ -53,11 +55,18 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
     steps.findLast(({ command }) => command?.startsWith("down"))?.command === "down",
 }, {
   note: "files of the project are sent as copies",
-  covers: ({ service, fact, hypercore }, steps) =>
-    fact === "process" && hypercore === "new" &&
-    Object.keys(steps.at(-1)!.files ?? {}).some((path) =>
-      `${keysOf(steps, service).volumes}`.includes(`./${path}:`)
-    ),
+  covers({ service, fact, docker, hypercore }, steps) {
+    const mounts = `${keysOf(steps, service).volumes}`.replaceAll("$NODE", "../node").split(",");
+    const sources = mounts.filter((mount) => mount.endsWith(":ro")).map((mount) =>
+      normalize(mount.split(":")[0])
+    );
+    const editsCopy = ({ files = {} }: Step) =>
+      Object.keys(files).some((path) => sources.some((source) => isWithin(path, source)));
+    if (fact === "process") return hypercore === "new" && editsCopy(steps.at(-1)!);
+    // Each such replacement has noted its start.
+    return fact.startsWith("data ") &&
+      hypercore === docker + "\nstart".repeat(steps.slice(1).filter(editsCopy).length);
+  },
 }];
 
 /** Returns a service's part of the latest Compose file. */
