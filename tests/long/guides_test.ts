@@ -88,8 +88,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/single-container.md": {
     before: { "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done" },
     prints: { "curl ": /Welcome to nginx/ },
-    // n1 can learn of the removal a moment after the command has ended.
-    after: `until [ -z "$(hypercore list --quiet)" ]; do sleep 1; done`,
+    after: `test -z "$(hypercore list --quiet)"`,
   },
   "docs/guides/jobs.md": { prints: { "list": /report/ } },
   "docs/guides/secrets.md": {

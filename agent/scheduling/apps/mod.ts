@@ -250,7 +250,7 @@ export function openApps(options: AppsOptions): Apps {
   const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local });
   watcher.listen((application) => appStates.trackDowntimes(application));
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
-  const rollouts = { store, core, watcher, urls, manager, protections };
+  const rollouts = { store, core, states, watcher, urls, manager, protections };
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,

@@ -9,6 +9,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Change } from "./app_changes.ts";
 import { type AppUrls, keptText } from "./app_states.ts";
@@ -37,6 +38,7 @@ const START_MS = 60_000;
 export interface RolloutSources {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;
+  states: Pick<Cluster["states"], "catchUp">;
   watcher: Pick<AppWatcher, "next">;
   urls: AppUrls;
   manager: Pick<WorkloadManager, "syncRoutes">;
@@ -222,7 +224,7 @@ function* newSteps(
 export async function* followRemoval(
   name: string,
   { plan, volumes, removesVolumes }: Removal,
-  { sources, signal }: { sources: Pick<RolloutSources, "store" | "watcher">; signal: AbortSignal },
+  { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
   // A deleted volume is no longer listed, and a replica that was starting can still create one.
   const seen = new Map<string, AppVolume>();
@@ -235,6 +237,11 @@ export async function* followRemoval(
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
+  // The controller's removal of the records can arrive before the states of the replicas' nodes.
+  const listed = sources.core.replicas(name).filter(({ isLive, isSelf }) => isLive && !isSelf);
+  await Promise.all(
+    Array.from(new Set(listed.map(({ nodeId }) => nodeId)), (nodeId) => sources.states.catchUp(nodeId)),
+  );
   const left = new Set(volumes().map(({ name, nodeId }) => `${name}@${nodeId}`));
   const outcomes = [...seen].map(([key, { name, nodeName, keptFor, coveredFolder }]) => ({
     name,

@@ -3,7 +3,6 @@ import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts"
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
-import type { Cluster } from "../../cluster/state/mod.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -18,7 +17,6 @@ import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./
 export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "protections" | "manager"> {
   manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;
-  states: Pick<Cluster["states"], "catchUp">;
 }
 
 type Verb = "suspend" | "resume" | "restart";
