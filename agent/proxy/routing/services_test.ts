@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { until } from "../../../tests/support/until.ts";
 import { local, TestNode } from "../hop/test_node.ts";
 import { answerOf, withSession } from "../testing/http2.ts";
 import { exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
@@ -110,11 +109,15 @@ Deno.test("a drain waits for requests in flight, but not for streams without an 
     "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream",
     "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x",
   ];
+  const arrived = Promise.withResolvers<void>();
   const released = Promise.withResolvers<void>();
   await using workload = new TestUpstream(async (connection, at) => {
     await connection.until(/\r\n\r\n/);
     if (at in endless) await connection.send(`${endless[at]}\r\n\r\n`);
-    else await released.promise;
+    else {
+      arrived.resolve();
+      await released.promise;
+    }
     await connection.send("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nend");
     await connection.rest();
   });
@@ -130,7 +133,7 @@ Deno.test("a drain waits for requests in flight, but not for streams without an 
   for (const head of endless) await (await request()).until(new RegExp(head.slice(0, 12)));
   await proxy.drain("127.0.0.1", NEVER_MS);
   const slow = await request();
-  await until("the request has arrived", () => workload.accepted === 3);
+  await arrived.promise;
   await proxy.apply([]);
   const order: string[] = [];
   const drained = proxy.drain("127.0.0.1", NEVER_MS).then(() => order.push("drained"));

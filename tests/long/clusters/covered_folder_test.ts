@@ -6,6 +6,7 @@ import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 import { FAILS, OpenShell } from "../../../runtime/covers/testing.ts";
+import { HIDE_DOCKER } from "./hide_docker.ts";
 
 const COMPOSE = `
 services:
@@ -24,9 +25,6 @@ services:
       - ./state:/state
       - /srv/uploads:/uploads`;
 const FILES = "conf/site data/inner/rows state /srv/uploads/a";
-/** These machines have no Docker. With only its client, the way back would ask to start the engine. */
-const HIDE_DOCKER =
-  /* bash */ `type -ap docker | while read -r path; do mount --bind /dev/null "$path"; done`;
 const UNCHANGED = /^= web +keep/m;
 
 /** Runs a script that must succeed in a folder of a node. Returns its output. */
