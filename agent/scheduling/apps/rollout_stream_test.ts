@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Removal } from "./app_volumes.ts";
 import { followRemoval, type RolloutSources } from "./rollout_stream.ts";
@@ -16,7 +17,7 @@ Deno.test("after a removal, this node lists no replica that a live node has stop
     states: {
       async catchUp(nodeId) {
         asked.push(nodeId);
-        await Promise.resolve();
+        await new Promise((resolve) => setImmediate(resolve));
         replicas = replicas.filter((each) => each.nodeId !== nodeId);
       },
     },
