@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { readdir } from "node:fs/promises";
+import { resolve } from "node:path";
 import {
   ignoreMissing,
   makeDirectory,
@@ -29,7 +30,7 @@ export interface Cover extends VolumeAtPath {
   isAsked?: boolean;
   /** Whether the failing mount has taken the path. */
   isTaken?: boolean;
-  /** Inode number of the folder that was copied. Absent if it was missing, and may be created, or if another one has taken its path. */
+  /** Inode number of the folder that was copied. Absent if it was missing, and may be created. */
   inode?: number;
   /** Path to which the original was renamed, or, before `isTaken`, may have been. */
   original?: string;
@@ -39,12 +40,14 @@ export interface Cover extends VolumeAtPath {
   isFrozen?: boolean;
   /** Path of the plain folder that takes the path; set once its release is decided. */
   successor?: string;
-  /** Result of `listEdits` for the original, until they are carried over. */
-  edits?: string[];
+  /** Whether the old directory was searched for late edits before the shells in it were shut out. */
+  isSearched?: boolean;
   /** Present path, if a folder around it was renamed. */
   movedTo?: string;
-  /** Some of the files that changed in the original after its copy, if the volume lacks that; absent until it was searched. */
+  /** Examples of the paths that changed in the old directory after its copy. Absent until the inspection is complete. */
   lateChanges?: string[];
+  /** How many such paths there are. Absent if there are none, or if version 0.4.0 has made the inspection. */
+  lateEdits?: { files: number; directories: number };
 }
 
 /** The covers of a node: one file for each in its data directory. Only root's own command adds one; see docs/trust.md. */
@@ -90,7 +93,14 @@ export class CoverStore {
   /** Forgets a cover. The caller holds its lock. */
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
+    for (const list of Object.values(this.editLists(id))) await removeAll(list);
     await syncDirectory(this.#dir);
+  }
+
+  /** Returns the absolute paths of the list of a directory's late edits, and of the result of the first search for them. */
+  editLists(id: string): { list: string; earlier: string } {
+    const list = resolve(this.#dir, `${id}.edits`);
+    return { list, earlier: `${list}.first` };
   }
 
   /** Keeps other processes from changing a cover or its mounts, until disposal. */

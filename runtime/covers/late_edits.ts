@@ -1,103 +1,105 @@
-/** Brings into a volume what programs of the machine have changed in a folder between its last copy and its live mount. */
+/**
+ * Finds late edits: changes that programs on the host made in a directory after its last copy, and before the volume was mounted there.
+ * They stay in the old directory. They are never copied into the volume, because a service may be writing to it by then.
+ */
 
-import { Buffer } from "node:buffer";
+import { createReadStream } from "node:fs";
+import { dirname } from "node:path";
+import { createInterface } from "node:readline";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { ignoreMissing, syncFileSystem, writeAtomically } from "../lib/files.ts";
-import { FileHelper } from "../volumes/file_helper.ts";
+import { ignoreMissing, syncDirectory, syncFile, writeAtomically } from "../lib/files.ts";
 import type { VolumeStore } from "../volumes/mod.ts";
-import { EXACT_COPY } from "../volumes/rsync.ts";
-import { openedPath } from "../volumes/sandbox.ts";
-import script from "./carry_edits.pl" with { type: "text" };
 
-/** Maximum number of edited paths that are carried over. With more, they stay in the original, and the user is told. */
-export const MAX_LATE_EDITS = 10_000;
-/** Shell script that prints the first paths in the directory $0 for which its arguments hold as an expression of find. */
-const LIST = /* sh */ `cd -P "$0" && find . "$@" -print0 | head --zero-terminated --lines=${
-  MAX_LATE_EDITS + 1
-}`;
+/** Number of paths that a warning gives as examples. */
+const EXAMPLES = 3;
+/** Maximum length of an example, in characters. Longer ones would push the advice out of the warning. */
+const MAX_EXAMPLE_LENGTH = 80;
 
-/** Files beside a volume's data. Their times come from the same coarse clock as those of other files. */
-const MOMENTS = ["last-pass-began", "last-pass-ended"] as const;
-type Moment = typeof MOMENTS[number];
+/**
+ * Searches the directory $0, and writes the sorted union of the results and the file $2 to the file $1. $3 is a directory for temporary
+ * files, and the other arguments are an expression of find. Control characters become "?", so that the list is safe to print.
+ */
+const SEARCH = /* sh */ `list=$1 earlier=$2 temporary=$3; shift 3; export LC_ALL=C
+cd -P "$0" && find . "$@" '(' -type d -printf '%p/\\0' -o -print0 ')' | tr '\\1-\\37\\177\\0' '[?*32]\\n' |
+  sort --unique --temporary-directory="$temporary" - "$earlier" >"$list"`;
 
-/** Records that a moment of the copy into a volume is now. */
-export function noteMoment(
-  moment: Moment,
-  { store, volume }: { store: VolumeStore; volume: string },
-): Promise<void> {
-  return writeAtomically(`${store.path(volume)}/${moment}`, "");
+interface Target {
+  store: VolumeStore;
+  volume: string;
 }
 
-/** Returns the time of {@linkcode noteMoment} on this node, milliseconds since the epoch; undefined if there was none. */
-export async function momentMs(
-  moment: Moment,
-  { store, volume }: { store: VolumeStore; volume: string },
-): Promise<number | undefined> {
-  return (await Deno.stat(`${store.path(volume)}/${moment}`).catch(ignoreMissing))?.mtime?.getTime();
+/** Records that the last pass of the copy into a volume begins now. */
+export function noteLastPass(target: Target): Promise<void> {
+  return writeAtomically(markerOf(target), "");
 }
 
-/** Keeps any other folder from being taken for the one that was copied. */
-export async function forgetMoments(
-  { store, volume }: { store: VolumeStore; volume: string },
-): Promise<void> {
-  for (const moment of MOMENTS) await Deno.remove(`${store.path(volume)}/${moment}`).catch(ignoreMissing);
+/** Returns the time of {@linkcode noteLastPass} on this node, in milliseconds since the epoch; undefined if there was none. */
+export async function lastPassMs(target: Target): Promise<number | undefined> {
+  return (await Deno.stat(markerOf(target)).catch(ignoreMissing))?.mtime?.getTime();
+}
+
+/** Forgets the last pass, so that its time is not applied to another directory at which the volume is mounted later. */
+export async function forgetLastPass(target: Target): Promise<void> {
+  await Deno.remove(markerOf(target)).catch(ignoreMissing);
+}
+
+export interface EditSearch {
+  sinceMs: number;
+  /** Absolute path of the file that gets the result. */
+  list: string;
+  /** Absolute path of an earlier list, whose paths are included. */
+  earlier?: string;
+  /** Whether only new content counts. That is always so for the searched directory itself. */
+  ignoresRenames?: boolean;
+  /** Names at the top of the directory that are not searched. */
+  skipped: readonly string[];
+  signal: AbortSignal;
 }
 
 /**
- * Returns the paths that have changed after a time, as Latin-1 strings like `./a`. With `ignoresRenames`, and for the folder itself, only
- * new content counts. Visits all files, and follows no link.
+ * Writes a list of the paths that have changed after a time, with lines like `./a/` for a directory and `./a/b` for a file. Visits all
+ * files, and follows no link.
  */
 export async function listEdits(
-  folder: ForeignFile,
-  { sinceMs, ignoresRenames, signal }: { sinceMs: number; ignoresRenames?: boolean; signal: AbortSignal },
-): Promise<string[]> {
+  directory: ForeignFile,
+  { sinceMs, list, earlier = "/dev/null", ignoresRenames, skipped, signal }: EditSearch,
+): Promise<void> {
   const time = `@${sinceMs / 1_000}`;
-  const tests = [
-    "-newerct",
-    time,
-    "(",
-    "-newermt",
-    time,
-    ...ignoresRenames ? [] : ["-o", "-path", "./*"],
-    ")",
+  const expression = [
+    ...skipped.flatMap((name) => ["-path", `./${name}`, "-prune", "-o"]),
+    ...["-newerct", time],
+    ...["(", "-newermt", time, ...ignoresRenames ? [] : ["-o", "-path", "./*"], ")"],
   ];
-  const chunks: Uint8Array[] = [];
   const { code, stderr } = await runCommand({
     program: "sh",
-    args: ["-c", LIST, folder.path, ...tests],
-    onStdout: (chunk) => void chunks.push(chunk),
+    args: ["-c", SEARCH, directory.path, list, earlier, dirname(list), ...expression],
     timeoutMs: Infinity,
     signal,
   });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot search the original folder: ${stderr.trim()}`);
-  return pathsIn(Buffer.concat(chunks));
+  if (code !== 0) throw new RuntimeError("failed", `Cannot search the old directory: ${stderr.trim()}`);
+  await syncFile(list);
+  await syncDirectory(dirname(list));
 }
 
-/**
- * Repeats the edits from {@linkcode listEdits} in a volume's directory, durably. If some collide with what was written there after
- * `copiedAtMs`, it returns those and changes nothing: two versions are never mixed.
- */
-export async function carryEdits(
-  edits: readonly string[],
-  { original, target, copiedAtMs, signal }: {
-    original: ForeignFile;
-    target: string;
-    copiedAtMs: number;
-    signal: AbortSignal;
-  },
-): Promise<string[]> {
-  // The times of files have fractions of a millisecond.
-  const args = ["-e", script, openedPath(original), target, `@${(copiedAtMs + 1) / 1_000}`, ...EXACT_COPY];
-  await using helper = new FileHelper("perl", args, { opened: original, writable: [target], signal });
-  const input = ReadableStream.from([Buffer.from(`${edits.join("\0")}\0`, "latin1")]);
-  const [output] = await Promise.all([new Response(helper.output).bytes(), helper.feed(input)]);
-  await helper.end();
-  await syncFileSystem(target, signal);
-  return pathsIn(Buffer.from(output));
+/** Counts the paths in a list from {@linkcode listEdits}, and picks examples. Files are preferred to directories. */
+export async function summarizeEdits(
+  list: string,
+): Promise<{ files: number; directories: number; examples: string[] }> {
+  const files = { count: 0, examples: [] as string[] };
+  const directories = { count: 0, examples: [] as string[] };
+  for await (const line of createInterface({ input: createReadStream(list) })) {
+    const kind = line.endsWith("/") ? directories : files;
+    if (++kind.count > EXAMPLES) continue;
+    const path = line.slice("./".length) || "./";
+    kind.examples.push(path.length > MAX_EXAMPLE_LENGTH ? `…${path.slice(-MAX_EXAMPLE_LENGTH)}` : path);
+  }
+  const { examples } = files.count > 0 ? files : directories;
+  return { files: files.count, directories: directories.count, examples };
 }
 
-function pathsIn(list: Buffer): string[] {
-  return list.toString("latin1").split("\0").slice(0, -1);
+/** Returns the path of a file beside the volume's data. Its time comes from the same coarse clock as the times of other files. */
+function markerOf({ store, volume }: Target): string {
+  return `${store.path(volume)}/last-pass-began`;
 }

@@ -5,7 +5,6 @@
 
 import { basename, dirname, join } from "node:path";
 import { openWithoutLinks } from "../files/foreign_trees.ts";
-import { exists } from "../lib/files.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
 import { openedPath } from "../volumes/sandbox.ts";
@@ -26,11 +25,6 @@ export async function shutOutShells(tree: string): Promise<void> {
 /** Gives a tree the files back that {@linkcode shutOutShells} was moving at a crash. */
 export function mendTree(tree: string): Promise<void> {
   return renew(tree, []);
-}
-
-/** Reports whether a tree may lack files, because {@linkcode shutOutShells} could not move them back. */
-export function isTorn(tree: string): Promise<boolean> {
-  return exists(`${tree}.new`);
 }
 
 async function renew(tree: string, paths: readonly string[]): Promise<void> {

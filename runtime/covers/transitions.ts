@@ -36,7 +36,6 @@ export class CoverTransitions {
       throw refusal(pending, "it is missing; mount its disk, or undo the renaming of a folder around it");
     }
     const cover: Cover = { ...pending, isMountPoint: hasDiskAt(path), original: undefined };
-    if (found?.ino !== inode) cover.inode = undefined;
     using root = openRoot("/");
     using parent = root.openOrCreate(dirname(path));
     const entry = { parent, name: basename(path) };

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
 import { until } from "../../tests/support/until.ts";
+import { exists } from "../lib/files.ts";
 import { silentLog } from "../lib/log.ts";
 import { run } from "../mirror/context.ts";
 import { CoverConsent } from "./consent.ts";
 import { leadsTo, mountsOfCover } from "./layers.ts";
 import { inspectOriginal } from "./inspection.ts";
-import { MAX_LATE_EDITS, momentMs, noteMoment } from "./late_edits.ts";
+import { lastPassMs, noteLastPass } from "./late_edits.ts";
 import { CoverMounts } from "./mod.ts";
 import type { Cover } from "./cover_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
@@ -31,7 +32,7 @@ async function copiedProject(prepare = "") {
   const sh = (script: string) => shell(`cd "$2/disk/blog" && { ${script}; }`, volume, dir);
   stack.defer(() => run(["umount", "--lazy", dir]));
   await shell(
-    `mount -t tmpfs --make-private -o size=8m tmpfs "$2"; cd "$2"; mkdir -p disk/blog "$1"; ${prepare}
+    `mount -t tmpfs --make-private -o size=16m tmpfs "$2"; cd "$2"; mkdir -p disk/blog "$1"; ${prepare}
     cd disk/blog; install -d -o 70 -m 700 data; echo file >compose.yaml; echo rows >data/rows; chown 33 .; chmod 2750 .; cp -a . "$1"`,
     volume,
     dir,
@@ -58,8 +59,7 @@ async function copiedProject(prepare = "") {
   const lastPass = async () => {
     const target = { store: mounts.volumes, volume: "blog.files" };
     await nextFileTime(dir);
-    await noteMoment("last-pass-began", target);
-    await noteMoment("last-pass-ended", target);
+    await noteLastPass(target);
     await nextFileTime(dir);
   };
   const parts = { dir, path, volume, mounts, store, pending, transitions };
@@ -152,9 +152,9 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
     }
   };
   await top.run("echo late >>compose.yaml");
-  assert.deepEqual(await site.inspect(), []);
+  assert.deepEqual(await site.inspect(), ["compose.yaml"]);
   await assertShutOut();
-  assert.equal(await top.run("cd .; cat compose.yaml"), "file\nlate");
+  assert.equal(await top.run("cd .; cat compose.yaml"), "file");
   assert.equal(await inner.run("cd .; cat rows"), "live");
   // As after a restore.
   site.mounts.uncover(cover);
@@ -180,41 +180,51 @@ Deno.test("a shell below a covered mount point cannot write, and its edits are k
   await site.show(await mounts.freeze(cover, below));
   await inspectOriginal(cover.id, { mounts, below, log: silentLog, signal });
   assert.match(await user.run("touch new"), /Read-only/);
-  assert.equal(await user.run("cd .; cat compose.yaml"), "late");
+  assert.deepEqual((await site.store.get(cover.id))!.lateChanges, ["compose.yaml"]);
+  assert.equal(await user.run("cd .; cat compose.yaml"), "file");
   await site.transitions.end(cover.id, "original");
-  assert.equal(await site.sh("touch new"), "");
+  assert.equal(await site.sh("touch new; cat compose.yaml"), "late");
 });
 
-Deno.test("edits after the last pass reach the volume, unless one collides", async () => {
-  const untouched = "compose.yaml:file data/rows:rows";
-  const cases: [user: string, service: string, files: string, left?: number][] = [
-    [
-      "sed -i s/file/edit/ compose.yaml; echo 1 >data/new",
-      "echo live >data/rows",
-      "compose.yaml:edit data/new:1 data/rows:live",
-    ],
-    ["mv data old; rm compose.yaml", "echo 1 >log", "log:1 old/rows:rows"],
-    ["echo 1 >data/new", "rm data/rows", "compose.yaml:file data/new:1"],
-    ["rm -r data", "echo live >data/rows", "compose.yaml:file data/rows:live"],
-    ["echo edit | tee compose.yaml data/rows", "echo live >data/rows", "compose.yaml:file data/rows:live", 1],
-    ["echo edit >data/rows", "echo 1 >data/rows-wal", "compose.yaml:file data/rows-wal:1 data/rows:rows", 1],
-    ["echo 1 >data/compose.yaml", "rm -r data; ln -s . data", "compose.yaml:file", 1],
-    ["rm -r *", ":", untouched],
-    ["cd ..; mv blog old; mkdir blog; echo clone >blog/compose.yaml", ":", untouched, 2],
-    [`seq ${MAX_LATE_EDITS} | xargs touch`, ":", untouched, 3],
+Deno.test("late edits are listed, stay in the old directory, and leave the volume alone", async () => {
+  const cases: [edit: string, list: string[]][] = [
+    [":", []],
+    ["echo edit | tee compose.yaml data/new", ["./compose.yaml", "./data/", "./data/new"]],
+    ["rm data/rows", ["./data/"]],
+    ["mv data old", ["./", "./old/"]],
+    ["echo 1 >\"data/$(printf 'a\\nb\\033')\"", ["./data/", "./data/a?b?"]],
+    ["rm -r *", []],
   ];
-  for (const [user, service, files, left = 0] of cases) {
+  for (const [edit, list] of cases) {
     await using site = await copiedProject();
     await site.lastPass();
-    await site.sh(`${user}; cd "$1"; ${service}`);
-    await site.take();
-    assert.equal((await site.inspect())!.length, left, user);
-    assert.equal(await site.sh("echo $(grep -r . | sort)"), files, user);
+    const edited = await site.sh(`{ ${edit}; } >/dev/null; echo upload >"$1/data/photo"; grep -r . | sort`);
+    const { id, original } = await site.take();
+    await site.inspect();
+    const { lateEdits } = (await site.store.get(id))!;
+    const listed = lateEdits ? (await shell('cat "$1"', site.store.editLists(id).list)).split("\n") : [];
+    assert.deepEqual(listed, list, edit);
+    assert.equal(await shell('cd "$1"; grep -r . | sort', original!), edited, edit);
     assert.equal(
-      await momentMs("last-pass-ended", { store: site.mounts.volumes, volume: "blog.files" }),
-      undefined,
+      await site.sh("echo $(grep -r . | sort)"),
+      "compose.yaml:file data/photo:upload data/rows:rows",
+      edit,
     );
+    assert.equal(await lastPassMs({ store: site.mounts.volumes, volume: "blog.files" }), undefined);
   }
+});
+
+Deno.test("all of very many late edits are counted and listed", async () => {
+  await using site = await copiedProject();
+  await site.lastPass();
+  await site.sh("cd data; seq --format=%0200g 30000 | xargs touch");
+  const { id } = await site.take();
+  assert.equal((await site.inspect())!.length, 3);
+  assert.deepEqual((await site.store.get(id))!.lateEdits, { files: 30_000, directories: 1 });
+  const { list } = site.store.editLists(id);
+  assert.equal(await shell('wc -l <"$1"', list), "30001");
+  await site.transitions.end(id, "original");
+  assert.equal(await exists(list), false);
 });
 
 Deno.test("an original that lacks files after shells were shut out deletes none in the volume", async () => {

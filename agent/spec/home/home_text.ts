@@ -1,5 +1,6 @@
 import type { HomeTie } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppHome, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import { shellWord } from "../../../runtime/lib/text.ts";
 
 /** Returns what `apps` and `check` say about a covered folder: where its files are, and its original. */
 export function homeFolderText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
@@ -7,21 +8,37 @@ export function homeFolderText({ folder, absence }: HomeFolderState, { node, isL
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
   const advice = absence === "" ? ", which you can delete once you have checked the data" : "";
   const rest = lateChanges.length > 0 && !isLost
-    ? `; ${lateChangesText(folder!)}`
+    ? `; ${lateChangesText(folder!, node)}`
     : original === "" || isLost
     ? ""
     : `; the original from before the move is ${original}${advice}`;
   return `${path} on ${node} ${state}${rest}`;
 }
 
-/** Names the files that programs of the machine wrote between a folder's copy and its cover. */
+/** Describes what programs on `node` changed in a directory after its last copy: how much, where it is, and how to list it. */
 export function lateChangesText(
-  { path, original, lateChanges }: { path: string; original: string; lateChanges: readonly string[] },
+  directory: Pick<HomeFolder, "path" | "original" | "lateChanges" | "lateEdits">,
+  node: string,
 ): string {
-  return `files such as ${
-    lateChanges.map((each) => JSON.stringify(each)).join(", ")
-  } changed after ${path} was copied, and may be only in ` +
-    `${original || "the file system below that mount"}; copy them over if you need them`;
+  const { path, original, lateChanges, lateEdits } = directory;
+  const examples = lateChanges.map((each) => JSON.stringify(each)).join(", ");
+  const location = original === ""
+    ? `on the file system below the mount at ${path}, which you can mount at a second path`
+    : `in the old directory ${original}`;
+  const listing = lateEdits
+    ? `. To list them all, run this as root on ${node}: cat ${shellWord(lateEdits.list)}`
+    : "";
+  return `${
+    lateEdits ? amountText(lateEdits) : "files"
+  } changed in ${path} after it was copied, such as ${examples}. ` +
+    `The services do not have these changes. They are ${location}; copy over what you need${listing}`;
+}
+
+function amountText({ files, directories }: { files: number; directories: number }): string {
+  return [
+    ...files > 0 ? [`${files} ${files === 1 ? "file" : "files"}`] : [],
+    ...directories > 0 ? [`${directories} ${directories === 1 ? "directory" : "directories"}`] : [],
+  ].join(" and ");
 }
 
 /** Returns the sentence that names the original when its place ends, after which nothing remembers it; none if it is deleted. */

@@ -252,11 +252,13 @@ export class Covers implements Feature, CoveringVolumes {
   async #describe(cover: Cover) {
     const { id, volume, original = "" } = cover;
     const hasOriginal = original !== "" && await exists(original);
+    const { lateChanges = [], lateEdits }: Partial<Cover> = hasOriginal || cover.isMountPoint ? cover : {};
     return {
       path: locationOf(cover),
       volume,
       original: hasOriginal ? original : "",
-      lateChanges: hasOriginal || cover.isMountPoint ? cover.lateChanges ?? [] : [],
+      lateChanges,
+      lateEdits: lateEdits && { ...lateEdits, list: this.#store.editLists(id).list },
       problem: this.#problems.get(id) ?? "",
     };
   }

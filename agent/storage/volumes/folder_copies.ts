@@ -5,7 +5,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
 import type { Progress } from "../../../runtime/lib/progress.ts";
-import { noteMoment } from "../../../runtime/covers/late_edits.ts";
+import { noteLastPass } from "../../../runtime/covers/late_edits.ts";
 import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
@@ -51,10 +51,8 @@ export class FolderCopies {
         if ((await volumes.store.get(name))?.workload) {
           throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
         }
-        const target = { store: volumes.store, volume: name };
-        if (step === "finish") await noteMoment("last-pass-began", target);
+        if (step === "finish") await noteLastPass({ store: volumes.store, volume: name });
         await this.#whileRoom(copy[step], scope.signal);
-        if (step === "finish") await noteMoment("last-pass-ended", target);
       }));
     });
     onPrepared();

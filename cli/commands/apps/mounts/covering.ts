@@ -92,14 +92,14 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
 
 /** Says which folders are covered now, also after a failed rollout, and last that the user's shell must enter its folder anew. */
 export async function reportCovers(all: readonly Covering[]): Promise<void> {
-  const [{ io }] = all;
+  const [{ known, io }] = all;
   using interrupt = untilInterrupted(io);
   const states: CoverStatus[] = [];
   for (const each of all) states.push(...await settle(each, { interrupt, awaitsInspection: true }));
   const taken = states.filter(({ state, problem }) => state !== "pending" && problem === "");
   const warnings = taken.flatMap((each) => [
     ...each.warning.split("\n").filter(Boolean),
-    ...each.lateChanges.length > 0 ? [lateChangesText(each)] : [],
+    ...each.lateChanges.length > 0 ? [lateChangesText(each, known.node)] : [],
     ...each.state === "away"
       ? [`every access to ${each.path} fails until its data has come to this node`]
       : [],

@@ -4,13 +4,15 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { LateEdits } from "./home_pb.ts";
+import { file_hypercore_v1_home } from "./home_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/cover.proto.
  */
 export const file_hypercore_v1_cover: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVDb3ZlcnNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZUNvdmVyc1Jlc3BvbnNlEikKBmNvdmVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5Db3ZlclN0YXR1cyKEAQoLQ292ZXJTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDQoFc3RhdGUYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIQCghvcmlnaW5hbBgGIAEoCRIPCgd3YXJuaW5nGAggASgJEhQKDGxhdGVfY2hhbmdlcxgJIAMoCTJfCgxDb3ZlclNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZUNvdmVyc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVDb3ZlcnNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZUNvdmVyc1Jlc3BvbnNlEikKBmNvdmVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5Db3ZlclN0YXR1cyKxAQoLQ292ZXJTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDQoFc3RhdGUYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIQCghvcmlnaW5hbBgGIAEoCRIPCgd3YXJuaW5nGAggASgJEhQKDGxhdGVfY2hhbmdlcxgJIAMoCRIrCgpsYXRlX2VkaXRzGAogASgLMhcuaHlwZXJjb3JlLnYxLkxhdGVFZGl0czJfCgxDb3ZlclNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZUNvdmVyc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_home]);
 
 /**
  * @generated from message hypercore.v1.SettleCoversRequest
@@ -22,7 +24,7 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Also waits until shells are shut out of the originals and their last edits are carried over, which visits all files.
+   * Also waits until shells are shut out of the originals and their late edits are listed, which visits all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -101,6 +103,11 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
    * @generated from field: repeated string late_changes = 9;
    */
   lateChanges: string[];
+
+  /**
+   * @generated from field: hypercore.v1.LateEdits late_edits = 10;
+   */
+  lateEdits?: LateEdits | undefined;
 };
 
 /**

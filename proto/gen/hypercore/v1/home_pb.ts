@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJImgKCkhvbWVSZWNvcmQSDAoEbm9kZRgBIAEoCRITCgthc2tlZF9hdF9tcxgCIAEoARIMCgRyYW5rGAMgASgBEikKB2ZvbGRlcnMYBCADKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlciK8AQoISG9tZU5vZGUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhMKC2Fza2VkX2F0X21zGAMgASgBEhMKC2lzX21vdmVkX2luGAQgASgIEjYKCHJlcGxpY2FzGAUgAygLMiQuaHlwZXJjb3JlLnYxLkhvbWVOb2RlLlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIk4KDkZhaWxiYWNrUmVjb3JkEhMKC2Fza2VkX2F0X21zGAEgASgBEicKBmdyb3VwcxgCIAMoCzIXLmh5cGVyY29yZS52MS5Ib21lR3JvdXAiYwoKSG9tZUZvbGRlchIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghvcmlnaW5hbBgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhQKDGxhdGVfY2hhbmdlcxgGIAMoCSLDAQoJSG9tZUdyb3VwEgwKBG5hbWUYCCABKAkSEgoKaXNfY292ZXJlZBgJIAEoCBIQCghzbG90X2lkcxgKIAMoCRIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKpAQoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJImgKCkhvbWVSZWNvcmQSDAoEbm9kZRgBIAEoCRITCgthc2tlZF9hdF9tcxgCIAEoARIMCgRyYW5rGAMgASgBEikKB2ZvbGRlcnMYBCADKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlciK8AQoISG9tZU5vZGUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhMKC2Fza2VkX2F0X21zGAMgASgBEhMKC2lzX21vdmVkX2luGAQgASgIEjYKCHJlcGxpY2FzGAUgAygLMiQuaHlwZXJjb3JlLnYxLkhvbWVOb2RlLlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIk4KDkZhaWxiYWNrUmVjb3JkEhMKC2Fza2VkX2F0X21zGAEgASgBEicKBmdyb3VwcxgCIAMoCzIXLmh5cGVyY29yZS52MS5Ib21lR3JvdXAikAEKCkhvbWVGb2xkZXISDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkSKwoKbGF0ZV9lZGl0cxgHIAEoCzIXLmh5cGVyY29yZS52MS5MYXRlRWRpdHMiPQoJTGF0ZUVkaXRzEg0KBWZpbGVzGAEgASgNEhMKC2RpcmVjdG9yaWVzGAIgASgNEgwKBGxpc3QYAyABKAkiwwEKCUhvbWVHcm91cBIMCgRuYW1lGAggASgJEhIKCmlzX2NvdmVyZWQYCSABKAgSEAoIc2xvdF9pZHMYCiADKAkSDwoHdm9sdW1lcxgBIAMoCRIVCg1hcnJpdmVkX2F0X21zGAIgASgBEg8KB2lzX2F3YXkYAyABKAgSEAoIZmFpbHVyZXMYBCABKA0SFQoNcmV0dXJuc19hdF9tcxgFIAEoARIPCgdhd2FpdGVkGAYgASgJEg8KB2ZhaWx1cmUYByABKAkiaQoHQXBwSG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDwoHaXNfbG9zdBgDIAEoCBIuCgdmb2xkZXJzGAQgAygLMh0uaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXJTdGF0ZSJcCg9Ib21lRm9sZGVyU3RhdGUSKAoGZm9sZGVyGAEgASgLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISDgoGaG9sZGVyGAIgASgJEg8KB2Fic2VuY2UYAyABKAkifgoMU2hhcmVkVm9sdW1lEhMKC2FwcGxpY2F0aW9uGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAMgASgJEgwKBHBhdGgYBCABKAkSDwoHaXNfdXNlZBgFIAEoCBITCgtpc19vdXRkYXRlZBgGIAEoCCJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyqQEKC0hvbWVTZXJ2aWNlEkkKCFNlbmRIb21lEh0uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVxdWVzdBoeLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlc3BvbnNlEk8KClNlbmRVbnVzZWQSHy5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.SendUnusedRequest
@@ -237,6 +237,13 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
    * @generated from field: repeated string late_changes = 6;
    */
   lateChanges: string[];
+
+  /**
+   * Absent if nothing has changed, or if version 0.4.0 has set up the directory.
+   *
+   * @generated from field: hypercore.v1.LateEdits late_edits = 7;
+   */
+  lateEdits?: LateEdits | undefined;
 };
 
 /**
@@ -245,6 +252,37 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 7);
+
+/**
+ * The changes that programs on the host made in an old directory after its last copy. The volume does not have them.
+ *
+ * @generated from message hypercore.v1.LateEdits
+ */
+export type LateEdits = Message<"hypercore.v1.LateEdits"> & {
+  /**
+   * @generated from field: uint32 files = 1;
+   */
+  files: number;
+
+  /**
+   * @generated from field: uint32 directories = 2;
+   */
+  directories: number;
+
+  /**
+   * Path of a file on the node that names them all, one on each line.
+   *
+   * @generated from field: string list = 3;
+   */
+  list: string;
+};
+
+/**
+ * Describes the message hypercore.v1.LateEdits.
+ * Use `create(LateEditsSchema)` to create a new message.
+ */
+export const LateEditsSchema: GenMessage<LateEdits> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 8);
 
 /**
  * Replicas and volumes that return to their home together. Times are milliseconds since the epoch.
@@ -322,7 +360,7 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
  * Use `create(HomeGroupSchema)` to create a new message.
  */
 export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 8);
+  messageDesc(file_hypercore_v1_home, 9);
 
 /**
  * Where the files of an application's covered folders are.
@@ -358,7 +396,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 9);
+  messageDesc(file_hypercore_v1_home, 10);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -389,7 +427,7 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 10);
+  messageDesc(file_hypercore_v1_home, 11);
 
 /**
  * A volume of another application that several projects have mounted in Docker.
@@ -439,7 +477,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
  * Use `create(SharedVolumeSchema)` to create a new message.
  */
 export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 11);
+  messageDesc(file_hypercore_v1_home, 12);
 
 /**
  * A folder that another application has covered.
@@ -475,7 +513,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 12);
+  messageDesc(file_hypercore_v1_home, 13);
 
 /**
  * Members only. Implemented in agent/scheduling/moves/home_service.ts.
