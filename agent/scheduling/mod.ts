@@ -147,6 +147,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     settings: node.settings,
     identity,
     store: appStore,
+    schedules: scheduleRecords,
     sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
     cluster,
     network,

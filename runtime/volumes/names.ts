@@ -21,6 +21,11 @@ export function ownerByName(name: string): string {
   return name.split(/[_.]/)[0];
 }
 
+/** Reports whether the name of a volume, network or secret begins with an application's name and `_` or `.`. */
+export function isNamedAfter(application: string, name: string): boolean {
+  return name.startsWith(`${application}_`) || name.startsWith(`${application}.`);
+}
+
 /** Returns the part of a node's id that the names of volumes have. */
 export function shortNodeId(nodeId: string): string {
   return nodeId.slice(0, 8);
@@ -57,6 +62,11 @@ export function divergedName(name: string, atMs: number): string {
 /** Reverses {@linkcode divergedName}: returns the original volume's name; undefined for other names. */
 export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
+}
+
+/** Returns the name of the volume whose older or diverged data was set aside as `name`; undefined for other names. */
+export function setAsideFrom(name: string): string | undefined {
+  return name.match(/^(.+?)((-diverged)?-\d{8}-\d{6})+$/)?.[1];
 }
 
 /** Name of the file or folder in an image that an `ImageMount` shows. */

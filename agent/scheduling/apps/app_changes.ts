@@ -82,6 +82,7 @@ import { updatedImages, withPresentImages } from "./home/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
+import { claimsToStore } from "./inventory/claims.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
@@ -352,7 +353,7 @@ export class AppChanges {
   /** Returns the record that outlives an application. */
   #foldersAfterRemoval(name: string, action: string) {
     const { store, appVolumes } = this.#options;
-    const folders = new AppFolders(this.#options).of(name);
+    const folders = { ...new AppFolders(this.#options).of(name), claims: claimsToStore(name, this.#options) };
     const { isRemoving, revision } = store.record(name)!;
     if (isRemoving || store.revision(name, revision) === undefined) return folders;
     const policy = baseOf(this.#current(name, action))!.backup;
@@ -753,7 +754,10 @@ export class AppChanges {
       for (const group of left) await leftVolumes.bring(group, options);
       isChanged = true;
       await store.putHostnames(name, inherited);
-      await store.putFolders(name, moved);
+      await store.putFolders(name, {
+        ...moved,
+        claims: claimsToStore(name, { ...this.#options, next: revision }),
+      });
       await homes.assign(name, home);
       await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;

@@ -21,6 +21,7 @@ import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { ImageUpdates } from "./image_updates.ts";
+import type { AppInventory } from "./inventory/mod.ts";
 import type { OriginCopies } from "./origins/origin_copies.ts";
 import type { Restarts } from "./restarts.ts";
 import {
@@ -51,6 +52,7 @@ export interface AppServiceOptions {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   homes: AppHomes;
+  inventory: Pick<AppInventory, "of">;
   backups: Pick<
     AppBackups,
     "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "hasOffsiteTarget" | "coveredFolders"
@@ -146,6 +148,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
         sharedVolumes: scopeOf(context) === undefined ? homes.volumesSharedWith(application) : [],
       };
+    },
+    getInventory({ application }) {
+      checkAppName(application, `list the data of "${application.slice(0, 64)}"`);
+      return options.inventory.of(application);
     },
     async getProject({ application, homeFolder }, context) {
       checkAppName(application, `check out "${application.slice(0, 64)}"`);

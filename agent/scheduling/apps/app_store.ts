@@ -625,6 +625,11 @@ export class AppStore
     return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, FOLDERS].map((prefix) => prefix + name);
   }
 
+  /** Reports whether an application is deployed, or has left a record when it was removed. */
+  isKnown(name: string): boolean {
+    return this.keysOf(name).some((key) => this.#records.get(key) !== undefined);
+  }
+
   /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */
   missingOf(name: string): string[] {
     const revisions = new Set([this.record(name)?.revision, this.rollout(name)?.value.serving]);

@@ -1,5 +1,6 @@
 import type { Plan, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
+import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
@@ -73,7 +74,7 @@ export class AppVolumes {
     };
     const covered = volumeRecords.homes.all().flatMap(({ folders }) => folders);
     return () =>
-      volumeRecords.holders().filter(({ name }) => known.has(name) || hasPrefix(application, name))
+      volumeRecords.holders().filter(({ name }) => known.has(name) || isNamedAfter(application, name))
         .map((holder) => ({
           ...holder,
           keptFor: reasonOf(holder.name),
@@ -125,16 +126,12 @@ export class AppVolumes {
  * anonymous one, and `APP.FOLDER` for a folder of the project or a node. Application names contain neither `.` nor `_`.
  */
 function reasonByName(application: string, volume: string): string | undefined {
-  if (!hasPrefix(application, volume)) return `its name does not begin with ${application}_`;
+  if (!isNamedAfter(application, volume)) return `its name does not begin with ${application}_`;
   if (isFolderVolume(volume, application)) return "it takes the place of a folder";
 }
 
-function hasPrefix(application: string, volume: string): boolean {
-  return volume.startsWith(`${application}_`) || volume.startsWith(`${application}.`);
-}
-
 /** Returns a service or, if it is global, its form on each of its nodes. */
-function variantsOf({ service, nodes }: ServiceRelease): Service[] {
+export function variantsOf({ service, nodes }: ServiceRelease): Service[] {
   return service!.isGlobal ? nodes.map((node) => onNode(service!, node)) : [service!];
 }
 

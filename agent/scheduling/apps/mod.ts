@@ -57,6 +57,7 @@ import { changes, type ClientApi, clientApi, peerApi, READ } from "../../rpc/acc
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { onBehalfOf } from "../../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
+import { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseImage } from "../../spec/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -77,6 +78,7 @@ import { AppWatcher } from "./app_watcher.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
+import { AppInventory, type AppInventoryOptions } from "./inventory/mod.ts";
 import { inspectOwnFile } from "./origins/filled_files.ts";
 import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
@@ -96,7 +98,8 @@ const CHANGE = {
   isOverridable: true,
 } as const;
 
-export interface AppsOptions extends Pick<LeftVolumesOptions, "sendUnused"> {
+export interface AppsOptions
+  extends Pick<LeftVolumesOptions, "sendUnused">, Pick<AppInventoryOptions, "schedules"> {
   config: AgentConfig;
   settings: NodeSettings;
   identity: NodeIdentity;
@@ -125,6 +128,7 @@ export interface Apps extends Feature {
   watcher: AppWatcher;
   replicaBackups: ReplicaBackups;
   volumes: AppVolumes;
+  inventory: AppInventory;
   urls: AppUrls;
   states: AppStates;
   homes: AppHomes;
@@ -154,6 +158,17 @@ export function openApps(options: AppsOptions): Apps {
   const volumeRecords = registers.records;
   const nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
+  const inventory = new AppInventory({
+    store,
+    core,
+    enrolled,
+    appVolumes,
+    volumeRecords,
+    backupRecords,
+    folders,
+    secrets: new SecretRecords(records),
+    schedules: options.schedules,
+  });
   const appLocks = new AppLocks({ store, locks, recordSync });
   const urls = new AppUrls({
     store,
@@ -267,6 +282,7 @@ export function openApps(options: AppsOptions): Apps {
     }),
     states: appStates,
     homes,
+    inventory,
     imageUpdates,
     imageChoice,
     core,
@@ -335,6 +351,7 @@ export function openApps(options: AppsOptions): Apps {
     watcher,
     replicaBackups,
     volumes: appVolumes,
+    inventory,
     urls,
     states: appStates,
     homes,
@@ -359,6 +376,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
       getFolders: { role: "operate", scope: "request" },
+      getInventory: { role: "admin" },
       getProject: changes("admin", "application", "homeFolder"),
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },

@@ -1,0 +1,66 @@
+/**
+ * Most volumes and secrets have their application's name as a prefix. The others are named only by revisions, which `down` deletes. So
+ * each change and each removal of an application stores those names as its claims, in the record that outlives the application.
+ *
+ * @module
+ */
+import { create } from "@bufbuild/protobuf";
+import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type AppClaims, AppClaimsSchema } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { isNamedAfter } from "../../../../runtime/volumes/names.ts";
+import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
+import type { AppStore } from "../app_store.ts";
+import { variantsOf } from "../app_volumes.ts";
+
+export interface ClaimSources {
+  store: Pick<AppStore, "folders" | "releases" | "revisions">;
+  volumeRecords: Pick<VolumeRecords, "registers">;
+  /** A revision that is about to be stored. */
+  next?: AppRevision;
+}
+
+/** Returns the stored claims of an application, together with those of its revisions. */
+export function claimsOf(application: string, { store, volumeRecords, next }: ClaimSources): AppClaims {
+  const { claims: stored = create(AppClaimsSchema), origins, keptBackup } = store.folders(application);
+  const revisions = [...next ? [next] : [], ...store.revisions(application).map(({ value }) => value)];
+  const services = revisions.flatMap((revision) => revision.services.flatMap(variantsOf));
+  const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+  const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
+  const registers = volumeRecords.registers().filter(({ name }) => !isNamedAfter(application, name));
+  // Version 0.4.0 stored no claims. Its record names the volumes that were copied from Docker or backed up, but not who declared them.
+  const recorded = registers.filter(({ id, name }) =>
+    origins.some(({ volume }) => volume === name) || keptBackup?.volumeIds.includes(id)
+  );
+  const declared = registers.filter(({ id, name, holder }) =>
+    !external.has(name) && (stored.declaredVolumeIds.includes(id) || (holder !== "" && mounted.has(name)))
+  );
+  const volumes = [...stored.volumes, ...mounted, ...recorded.map(({ name }) => name)];
+  const secrets = services.length > 0 ? secretsOf(services) : stored.secrets;
+  return create(AppClaimsSchema, {
+    volumes: foreignNames(application, volumes),
+    externalVolumes: [...external].sort(),
+    declaredVolumeIds: declared.map(({ id }) => id).sort(),
+    secrets: foreignNames(application, secrets),
+  });
+}
+
+/** Like {@linkcode claimsOf}, without the volumes of which neither data nor backups exist. Returns undefined if no claim remains. */
+export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
+  const claims = claimsOf(application, sources);
+  const existing = new Set(sources.volumeRecords.registers().map(({ name }) => name));
+  const volumes = claims.volumes.filter((name) => existing.has(name));
+  const externalVolumes = claims.externalVolumes.filter((name) => existing.has(name));
+  if (volumes.length + externalVolumes.length + claims.secrets.length === 0) return undefined;
+  return { ...claims, volumes, externalVolumes };
+}
+
+function secretsOf(services: readonly Service[]): string[] {
+  return services.flatMap(({ template }) => requestedSecrets(template!));
+}
+
+/** Returns the names that lack the application's prefix, sorted and without duplicates. */
+function foreignNames(application: string, names: readonly string[]): string[] {
+  return [...new Set(names)].filter((name) => !isNamedAfter(application, name)).sort();
+}

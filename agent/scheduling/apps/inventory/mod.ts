@@ -1,0 +1,161 @@
+/**
+ * The inventory of an application: everything that it owns, whether it is running, stopped or down. Data outlives deployments, so a
+ * command that restores, moves or deletes an application's data asks here, and not the current revision. The inventory is derived from
+ * records and calls no other node.
+ */
+
+import { create } from "@bufbuild/protobuf";
+import {
+  type Inventory,
+  type InventoryNode,
+  InventoryNodeSchema,
+  InventorySchema,
+  type InventoryVolume,
+  InventoryVolumeSchema,
+  type ManagedDirectory,
+  ManagedDirectorySchema,
+} from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { compareTexts } from "../../../../runtime/lib/text.ts";
+import { isNamedAfter, isWithin, ownerByName, setAsideFrom } from "../../../../runtime/volumes/names.ts";
+import type { EnrolledNodes } from "../../../cluster/members/enrolled_nodes.ts";
+import type { SecretRecords } from "../../../cluster/secrets/secret_records.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
+import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../../storage/volumes/core/register.ts";
+import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
+import type { ScheduleRecords } from "../../cron/schedule_records.ts";
+import type { FolderRecords } from "../../placement/folder_records.ts";
+import type { AppStore } from "../app_store.ts";
+import type { AppVolumes } from "../app_volumes.ts";
+import { claimsOf, type ClaimSources } from "./claims.ts";
+import { isScheduleOf, OtherUsers, type UserSources } from "./other_users.ts";
+
+export interface AppInventoryOptions {
+  store: ClaimSources["store"] & UserSources["store"] & Pick<AppStore, "record" | "isKnown">;
+  core: UserSources["core"] & Pick<ClusterCore, "unreachable">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  appVolumes: Pick<AppVolumes, "used">;
+  volumeRecords: Pick<VolumeRecords, "registers" | "homes">;
+  backupRecords: Pick<BackupRecords, "places" | "hasKey">;
+  folders: Pick<FolderRecords, "uses">;
+  secrets: Pick<SecretRecords, "list">;
+  schedules: Pick<ScheduleRecords, "list">;
+}
+
+/** Lists what applications own. An application need not be deployed, and an unknown one owns nothing. */
+export class AppInventory {
+  readonly #options: AppInventoryOptions;
+
+  constructor(options: AppInventoryOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the whole inventory. It reads the current revisions of all applications, to find the other users of volumes and secrets. */
+  of(application: string): Inventory {
+    const { store, core, secrets, volumeRecords: { homes }, enrolled } = this.#options;
+    const all = this.#options.schedules.list();
+    const schedules = all.filter((schedule) => isScheduleOf(application, schedule));
+    const others = new OtherUsers(application, {
+      store,
+      core,
+      schedules: all.filter((schedule) => !schedules.includes(schedule)),
+    });
+    const managedDirectories = this.#managedDirectories(application);
+    const volumes = this.volumes(application).map((volume) => {
+      const directories = managedDirectories.filter((each) =>
+        each.volume === volume.name && !each.isOnFormerHome
+      );
+      // Others use a volume by its name, which no longer leads to a deleted volume.
+      const otherUsers = volume.state === "deleted" ? [] : others.ofVolume(volume.name, directories);
+      return { ...volume, otherUsers };
+    });
+    const home = homes.assigned(application);
+    const hasDockerNode = home?.isMovedIn && !enrolled.isDenied(home.nodeId);
+    return create(InventorySchema, {
+      isDeployed: store.record(application) !== undefined,
+      volumes,
+      managedDirectories,
+      plainDirectories: this.#plainDirectories(application, managedDirectories),
+      secrets: secrets.list().filter(({ name }) => isNamedAfter(application, name))
+        .map(({ name }) => ({ name, otherUsers: others.ofSecret(name) })),
+      schedules: schedules.map(({ id, request }) => ({ id, name: request.name })),
+      dockerNode: hasDockerNode ? this.#node(home.nodeId, home.node) : undefined,
+    });
+  }
+
+  /**
+   * Returns the volumes that an application owns or has mounted, ordered by name and then by age. Includes deleted volumes whose
+   * backups exist. Leaves `otherUsers` empty, which makes it much cheaper than {@linkcode of}.
+   */
+  volumes(application: string): InventoryVolume[] {
+    const { store, appVolumes, volumeRecords, backupRecords } = this.#options;
+    const claims = claimsOf(application, this.#options);
+    const { volumes: directories, origins, outdated } = store.folders(application);
+    const usedIds = new Set(appVolumes.used(application).map(({ id }) => id));
+    const isListed = (name: string) => isNamedAfter(application, name) || claims.volumes.includes(name);
+    const registers = volumeRecords.registers().filter(({ id, name, holder }) =>
+      (isListed(name) || isListed(setAsideFrom(name) ?? "")) && (holder !== "" || backupRecords.hasKey(id))
+    );
+    const isOwned = ({ id, name }: Register) => {
+      if (claims.externalVolumes.includes(name)) return false;
+      if (isNamedAfter(application, name)) return true;
+      // A Compose file can mount another application's volume without declaring it as external.
+      const namesake = ownerByName(name);
+      const isOfNamesake = namesake !== name && store.isKnown(namesake);
+      return claims.declaredVolumeIds.includes(id) && !isOfNamesake;
+    };
+    const volumes = registers.map((register) => {
+      const { id, name, createdAtMs, holder, holderName } = register;
+      const isSetAside = setAsideFrom(name) !== undefined && !usedIds.has(id);
+      const owning = isSetAside ? registers.filter((each) => each.name === setAsideFrom(name)) : [];
+      return create(InventoryVolumeSchema, {
+        id,
+        name,
+        createdAtMs,
+        state: holder === "" ? "deleted" : usedIds.has(id) ? "used" : isSetAside ? "set-aside" : "unused",
+        node: holder === "" ? undefined : this.#node(holder, holderName),
+        mirrorNodes: copiesOf(register).filter(({ nodeId }) => nodeId !== holder)
+          .map(({ nodeId, nodeName }) => this.#node(nodeId, nodeName)),
+        backupNodes: backupRecords.places(id).map(({ nodeId, nodeName }) => this.#node(nodeId, nodeName)),
+        isOwned: owning.length > 0 ? owning.some(isOwned) : isOwned(register),
+        directory: directories.find(({ volume }) => volume === name)?.path,
+        dockerVolume: origins.find(({ volume }) => volume === name)?.dockerVolume,
+        isOutdated: outdated[name] === id,
+      });
+    });
+    return volumes.sort((a, b) => compareTexts(a.name, b.name) || a.createdAtMs - b.createdAtMs);
+  }
+
+  /** Returns the managed directories on the home node and on former home nodes, without those of nodes that were declared lost. */
+  #managedDirectories(application: string): ManagedDirectory[] {
+    const { homes } = this.#options.volumeRecords;
+    const home = homes.of(application);
+    const former = homes.former().filter((each) => each.application === application);
+    return [...home?.isLost === false ? [home] : [], ...former].flatMap((each) =>
+      each.folders.map(({ path, volume, original }) =>
+        create(ManagedDirectorySchema, {
+          node: this.#node(each.nodeId, each.node),
+          path,
+          volume,
+          oldDirectory: original,
+          isOnFormerHome: each !== home,
+        })
+      )
+    );
+  }
+
+  #plainDirectories(application: string, managed: readonly ManagedDirectory[]) {
+    const uses = this.#options.folders.uses().filter(({ owner }) => owner === application);
+    const all = uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path })));
+    const plain = all.filter(({ node, path }) =>
+      !managed.some((directory) => directory.node!.name === node && isWithin(path, directory.path))
+    );
+    return [...new Map(plain.map((each) => [`${each.node}:${each.path}`, each])).values()];
+  }
+
+  #node(id: string, name: string): InventoryNode {
+    const isReachable = this.#options.core.unreachable([id]).length === 0;
+    return create(InventoryNodeSchema, { id, name, isReachable });
+  }
+}

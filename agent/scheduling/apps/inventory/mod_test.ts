@@ -1,0 +1,169 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type AppFolders,
+  AppFoldersSchema,
+  type AppRevision,
+  AppRevisionSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { claimsToStore } from "./claims.ts";
+import { AppInventory, type AppInventoryOptions } from "./mod.ts";
+
+type Request = MessageInitShape<typeof VmSpawnRequestSchema>;
+
+/** The records that an inventory reads, in memory. */
+class Records {
+  readonly deployed = new Set<string>();
+  readonly revisions = new Map<string, AppRevision>();
+  readonly folders = new Map<string, AppFolders>();
+  readonly volumes: { id: string; name: string; holder: string; createdAtMs: number }[] = [];
+  readonly backedUp = new Set<string>();
+  readonly secrets: string[] = [];
+  readonly schedules: Request[] = [];
+  readonly options = fake<AppInventoryOptions>({
+    store: {
+      names: this.deployed,
+      record: (name: string) => this.deployed.has(name) ? {} : undefined,
+      isKnown: (name: string) => this.revisions.has(name) || this.folders.has(name),
+      revisions: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
+      releases: (name: string) => this.revisions.get(name)?.services ?? [],
+      folders: (name: string) => this.folders.get(name) ?? create(AppFoldersSchema),
+      allFolders: () => this.folders,
+    },
+    core: { list: () => [], unreachable: () => [] },
+    enrolled: { isDenied: () => false },
+    appVolumes: { used: (name: string) => this.#used(name) },
+    volumeRecords: {
+      registers: () => this.volumes,
+      homes: { of() {}, former: () => [], assigned() {} },
+    },
+    backupRecords: { places: () => [], hasKey: (id: string) => this.backedUp.has(id) },
+    folders: { uses: () => [] },
+    secrets: { list: () => this.secrets.map((name) => ({ name })) },
+    schedules: {
+      list: () =>
+        this.schedules.map((each) => ({ id: each.name, request: create(VmSpawnRequestSchema, each) })),
+    },
+  });
+  readonly inventory = new AppInventory(this.options);
+
+  addVolumes(...names: string[]): void {
+    for (const name of names) {
+      const count = this.volumes.length;
+      this.volumes.push({ id: String(count), name, holder: "n1", createdAtMs: count });
+    }
+  }
+
+  deleteVolume(name: string, { hasBackups }: { hasBackups: boolean }): void {
+    const volume = this.volumes.findLast((each) => each.name === name)!;
+    volume.holder = "";
+    if (hasBackups) this.backedUp.add(volume.id);
+  }
+
+  up(application: string, template: Request, externalVolumes: string[] = []): void {
+    const services = [{ service: { name: "web", template, externalVolumes } }];
+    this.deployed.add(application);
+    this.revisions.set(application, create(AppRevisionSchema, { services }));
+  }
+
+  down(application: string): void {
+    const claims = claimsToStore(application, this.options);
+    this.folders.set(application, create(AppFoldersSchema, { claims }));
+    this.deployed.delete(application);
+    this.revisions.delete(application);
+  }
+
+  /** Returns a line for each volume in an application's inventory. */
+  lines(application: string): string[] {
+    return this.inventory.of(application).volumes.map(({ name, state, isOwned, otherUsers }) =>
+      [name, state, ...isOwned ? [] : ["not owned"], ...otherUsers].join(", ")
+    );
+  }
+
+  #used(application: string) {
+    const { services = [] } = this.revisions.get(application) ?? {};
+    const names = services.flatMap(({ service }) => requestedVolumes(service!.template!));
+    return this.volumes.filter(({ name, holder }) => holder !== "" && names.includes(name));
+  }
+}
+
+function mounting(...sources: string[]): Request {
+  return { mounts: sources.map((source) => ({ type: "volume", source })) };
+}
+
+Deno.test("the inventory has unused, set-aside and deleted volumes", () => {
+  const records = new Records();
+  records.addVolumes("shop_db", "shop_gone", "shop_old", "shop_db-20270101-000000", "shopping_db");
+  records.deleteVolume("shop_db", { hasBackups: true });
+  records.deleteVolume("shop_gone", { hasBackups: false });
+  records.addVolumes("shop_db");
+  records.up("shop", mounting("shop_db"));
+
+  assert.deepEqual(records.lines("shop"), [
+    "shop_db, deleted",
+    "shop_db, used",
+    "shop_db-20270101-000000, set-aside",
+    "shop_old, unused",
+  ]);
+});
+
+Deno.test("volumes with chosen names stay in the inventory after down", () => {
+  const records = new Records();
+  records.addVolumes("media", "pgdata", "pgdata-20270101-000000", "shop_external", "stranger");
+  records.up("shop", mounting("pgdata", "media", "shop_external"), ["media", "shop_external"]);
+  records.down("shop");
+
+  assert.deepEqual(records.lines("shop"), [
+    "media, unused, not owned",
+    "pgdata, unused",
+    "pgdata-20270101-000000, set-aside",
+    "shop_external, unused, not owned",
+  ]);
+});
+
+Deno.test("a new volume with the name of a deleted one has another owner", () => {
+  const records = new Records();
+  records.addVolumes("pgdata");
+  records.up("shop", mounting("pgdata"));
+  records.down("shop");
+  records.deleteVolume("pgdata", { hasBackups: true });
+  records.addVolumes("pgdata");
+
+  assert.deepEqual(records.lines("shop"), ["pgdata, deleted", "pgdata, unused, not owned"]);
+});
+
+Deno.test("an application that is down still uses the volumes and secrets of another", () => {
+  const records = new Records();
+  records.addVolumes("shop_db");
+  records.secrets.push("shop_key", "shop_own", "wiki_key");
+  records.up("shop", mounting("shop_db"));
+  records.down("shop");
+  records.up("wiki", { ...mounting("shop_db"), secretEnv: { KEY: "shop_key" } });
+  records.down("wiki");
+
+  assert.deepEqual(records.lines("shop"), ['shop_db, unused, application "wiki"']);
+  assert.deepEqual(records.lines("wiki"), ["shop_db, unused, not owned"]);
+  assert.deepEqual(
+    records.inventory.of("shop").secrets.map(({ name, otherUsers }) => [name, ...otherUsers]),
+    [
+      ["shop_key", 'application "wiki"'],
+      ["shop_own"],
+    ],
+  );
+});
+
+Deno.test("a schedule belongs to the only application whose data it uses", () => {
+  const records = new Records();
+  records.addVolumes("shop_db", "shop_files");
+  records.schedules.push(
+    { name: "dump", ...mounting("shop_db") },
+    { name: "archive", ...mounting("shop_files", "wiki_files") },
+    { name: "shop" },
+  );
+
+  assert.deepEqual(records.inventory.of("shop").schedules.map(({ name }) => name), ["dump"]);
+  assert.deepEqual(records.lines("shop"), ["shop_db, unused", 'shop_files, unused, schedule "archive"']);
+});
