@@ -28,6 +28,7 @@ import { requiredImages, secretUsers } from "./in_use.ts";
 import { logTag } from "./logs/log_tag.ts";
 import { openLogs } from "./logs/mod.ts";
 import { FailedStarts } from "./moves/failed_starts.ts";
+import { takeOverUnused } from "./moves/idle_takeovers.ts";
 import { type Moves, openFailback, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
@@ -149,6 +150,8 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     store: appStore,
     schedules: scheduleRecords,
     sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
+    takeOverUnused: (names, signal) =>
+      takeOverUnused(names, { takeovers: options.storage.takeovers, signal }),
     cluster,
     network,
     enrolled,

@@ -283,6 +283,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.HomeService": "Members only. Implemented in agent/scheduling/moves/home_service.ts.",
   "hypercore.v1.HomeService.SendHome": "Has the holder of a volume move it with its group to the caller, which is its home. Returns when the move has ended.",
   "hypercore.v1.HomeService.SendUnused": "Has the holder of volumes that no workload uses move them to another node. Returns when the move has ended.",
+  "hypercore.v1.HomeService.TakeOverUnused": "Has a node with copies in sync take over mirrored volumes from an unreachable node, all or none. Version 0.4.0 lacks this call.",
   "hypercore.v1.SendUnusedRequest.to": "Id of the node.",
   "hypercore.v1.SendHomeResponse.awaited": "See HomeGroup. Unless it is empty, nothing has moved.",
   "hypercore.v1.HomeRecord": "Record \"home/APP@NODE-ID\". Only that node writes it, from root's consent there. It outlives the application, and is in no backup.",

@@ -715,15 +715,19 @@ export class AppChanges {
         isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
         return { plan, revision: key };
       }
+      const left = options.isRepair ? [] : leftVolumes.find(name, revision.services, options.action);
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
         before,
-        nodesOf: (volume) => this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+        // Volumes that move before the rollout do not keep their services apart.
+        nodesOf: (volume) =>
+          left.some(({ volumes }) => volumes.includes(volume))
+            ? []
+            : this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
         declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
-      const left = options.isRepair ? [] : leftVolumes.find(name, revision, options.action);
       if (!options.isRepair) {
         const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(
           name,

@@ -99,7 +99,7 @@ const CHANGE = {
 } as const;
 
 export interface AppsOptions
-  extends Pick<LeftVolumesOptions, "sendUnused">, Pick<AppInventoryOptions, "schedules"> {
+  extends Pick<LeftVolumesOptions, "sendUnused" | "takeOverUnused">, Pick<AppInventoryOptions, "schedules"> {
   config: AgentConfig;
   settings: NodeSettings;
   identity: NodeIdentity;
@@ -212,6 +212,16 @@ export function openApps(options: AppsOptions): Apps {
   });
   const garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
   const dataGuard = new DataGuard({ nodeId, store, volumeRecords, network, manager });
+  const leftVolumes = new LeftVolumes({
+    store,
+    nodeId,
+    core,
+    volumeRecords,
+    network,
+    recordSync,
+    sendUnused: options.sendUnused,
+    takeOverUnused: options.takeOverUnused,
+  });
   const changes = new AppChanges({
     nodeName,
     dataGuard,
@@ -225,15 +235,7 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     uniqueness,
-    leftVolumes: new LeftVolumes({
-      store,
-      nodeId,
-      core,
-      volumeRecords,
-      network,
-      recordSync,
-      sendUnused: options.sendUnused,
-    }),
+    leftVolumes,
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
     imageChoice,
@@ -325,6 +327,7 @@ export function openApps(options: AppsOptions): Apps {
       states,
       placer,
       imageChoice,
+      leftVolumes,
       workloadSecrets,
       newId,
     }),

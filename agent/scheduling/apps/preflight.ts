@@ -259,7 +259,7 @@ export class Preflight {
       const lostNodeId = before
         ? undefined
         : ailingHolder(service.template!, { view, instances, templates: wanted });
-      const moving = left?.find(({ services }) => services.includes(service.name));
+      const moving = left?.find(({ slotIds }) => slotIds.includes(request.replica!.slotId));
       const eligibility = await placer.eligibility(request, {
         ...lostNodeId !== undefined && { lostNodeId, exclude: new Set([lostNodeId]) },
         to: before && followsFolders(replica, templates.get(before.workload.id)!)

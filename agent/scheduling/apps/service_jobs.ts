@@ -37,6 +37,7 @@ import { withCopies } from "./core/copies.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
+import type { LeftVolumes } from "./left_volumes.ts";
 import { nameOf } from "./origins/present_data.ts";
 import { ProjectGuard } from "./home/project_guard.ts";
 import { jobName } from "../../spec/replica_name.ts";
@@ -55,6 +56,7 @@ export interface ServiceJobsOptions extends AppFoldersOptions {
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;
   imageChoice: Pick<ImageChoice, "choose">;
+  leftVolumes: Pick<LeftVolumes, "find" | "bring">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   newId: () => string;
 }
@@ -72,7 +74,7 @@ export class ServiceJobs {
     application: Application,
     { isTemporary, isDetached, ...options }: ChangeOptions & { isTemporary: boolean; isDetached?: boolean },
   ): Promise<VmSpawnResponse> {
-    const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
+    const { store, core, states, placer, imageChoice, leftVolumes, workloadSecrets, newId } = this.#options;
     const { name } = application;
     const action = `run a service of "${name.slice(0, 64)}"`;
     if (application.services.length !== 1) {
@@ -121,6 +123,10 @@ export class ServiceJobs {
       isDetached,
       replicas: core.replicas(name),
     });
+    const release = create(ServiceReleaseSchema, { service: mirrored, replicaIds: [id] });
+    for (const group of leftVolumes.find(name, [release], action)) {
+      await leftVolumes.bring(group, { ...options, action });
+    }
     const { nodeId, response } = await placer.place(request, { ...options, id });
     if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
     return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };

@@ -7,13 +7,15 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { type IdleTakeoverOptions, takeOverUnused } from "./idle_takeovers.ts";
 import type { Mover } from "./mover.ts";
 import { type SendOptions, sendUnused } from "./unused_volumes.ts";
 
 /** Kinds of operations on a volume that a move may interrupt. */
 const BACKGROUND_WORK = ["catch-up", "comparison"];
 
-export interface HomeServiceOptions extends Pick<SendOptions, "network"> {
+export interface HomeServiceOptions
+  extends Pick<SendOptions, "network">, Pick<IdleTakeoverOptions, "takeovers"> {
   nodeId: string;
   manager: WorkloadManager;
   volumes: NodeVolumes;
@@ -51,6 +53,10 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
     },
     async sendUnused({ volumes, to }, { signal }) {
       await sendUnused(volumes, { ...options, to, signal });
+      return {};
+    },
+    async takeOverUnused({ volumes }, { signal }) {
+      await takeOverUnused(volumes, { ...options, signal });
       return {};
     },
   };

@@ -27,10 +27,16 @@ export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: Abor
       arrivedAtMs === 0 && successorOf(volumes, { ...options, home }) === options.nodeId
     )
   );
-  await allDone(due.map(({ volumes }) => {
-    const mounts = volumes.map((source) => create(MountSchema, { type: "volume", source }));
-    return options.takeovers.failOver({ mounts }, signal);
-  }));
+  await allDone(due.map(({ volumes }) => takeOverUnused(volumes, { ...options, signal })));
+}
+
+/** Makes this node the primary of mirrored volumes that no workload uses, all or none. Throws like `Takeovers.failOver`. */
+export function takeOverUnused(
+  volumes: readonly string[],
+  { takeovers, signal }: Pick<IdleTakeoverOptions, "takeovers"> & { signal: AbortSignal },
+): Promise<void> {
+  const mounts = volumes.map((source) => create(MountSchema, { type: "volume", source }));
+  return takeovers.failOver({ mounts }, signal);
 }
 
 /** Returns the id of the node that is to take over: the home, or else a mirror from which that then fetches the volumes; undefined for none. */

@@ -181,6 +181,12 @@ export const OF_HOMES = {
     "down",
     "third",
   ),
+  "the holder of a stopped database dies, and up starts it elsewhere": idleHolderDies("stop", "up --yes"),
+  "the holder of a stopped database dies, and start starts it elsewhere": idleHolderDies(
+    "stop",
+    "start shop",
+  ),
+  "the holder of a removed database dies, and up starts it elsewhere": idleHolderDies("down", "up --yes"),
   "a machine dies during the failback": {
     maxWaitMs: 2 * FAILOVER_MS,
     async story(world, { holder }) {
@@ -237,6 +243,26 @@ function idleHomeDies(command: string, role: keyof Roles): Fault {
       assert(await world.operate(heir, "up --yes"), "up at the new home fails");
       world.isStopped = false;
       await world.until("the database runs at its new home", () => world.database.primary === heir);
+    },
+  };
+}
+
+/** The volume belongs to no managed directory, so only the command that needs the volume makes a mirror take over. */
+function idleHolderDies(halt: string, resume: string): Fault {
+  return {
+    maxWaitMs: Infinity,
+    maxStarts: 2,
+    async story(world, { holder, third }) {
+      // The third machine then has the present Compose file.
+      assert(await world.deploy(third), "the update fails");
+      assert(await world.operate(holder, `${halt} shop`), "the database does not stop");
+      world.isStopped = true;
+      await world.pass(MOVE_MS);
+      holder.powerOff();
+      await world.pass(FAILOVER_MS);
+      assert(await world.operate(third, resume), "the database does not start");
+      world.isStopped = false;
+      await world.until("the database runs elsewhere", () => world.database.primary !== holder);
     },
   };
 }

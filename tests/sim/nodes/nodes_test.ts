@@ -22,5 +22,7 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "the holder and a mirror die",
     "moves of a web server are interrupted",
     "all machines lose power at a second error of the file system",
+    "the holder of a stopped database dies, and up starts it elsewhere",
+    "the holder of a removed database dies, and up starts it elsewhere",
   ]);
 });

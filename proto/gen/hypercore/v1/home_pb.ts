@@ -12,7 +12,37 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJImgKCkhvbWVSZWNvcmQSDAoEbm9kZRgBIAEoCRITCgthc2tlZF9hdF9tcxgCIAEoARIMCgRyYW5rGAMgASgBEikKB2ZvbGRlcnMYBCADKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlciK8AQoISG9tZU5vZGUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhMKC2Fza2VkX2F0X21zGAMgASgBEhMKC2lzX21vdmVkX2luGAQgASgIEjYKCHJlcGxpY2FzGAUgAygLMiQuaHlwZXJjb3JlLnYxLkhvbWVOb2RlLlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIk4KDkZhaWxiYWNrUmVjb3JkEhMKC2Fza2VkX2F0X21zGAEgASgBEicKBmdyb3VwcxgCIAMoCzIXLmh5cGVyY29yZS52MS5Ib21lR3JvdXAikAEKCkhvbWVGb2xkZXISDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkSKwoKbGF0ZV9lZGl0cxgHIAEoCzIXLmh5cGVyY29yZS52MS5MYXRlRWRpdHMiPQoJTGF0ZUVkaXRzEg0KBWZpbGVzGAEgASgNEhMKC2RpcmVjdG9yaWVzGAIgASgNEgwKBGxpc3QYAyABKAkiwwEKCUhvbWVHcm91cBIMCgRuYW1lGAggASgJEhIKCmlzX2NvdmVyZWQYCSABKAgSEAoIc2xvdF9pZHMYCiADKAkSDwoHdm9sdW1lcxgBIAMoCRIVCg1hcnJpdmVkX2F0X21zGAIgASgBEg8KB2lzX2F3YXkYAyABKAgSEAoIZmFpbHVyZXMYBCABKA0SFQoNcmV0dXJuc19hdF9tcxgFIAEoARIPCgdhd2FpdGVkGAYgASgJEg8KB2ZhaWx1cmUYByABKAkiaQoHQXBwSG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDwoHaXNfbG9zdBgDIAEoCBIuCgdmb2xkZXJzGAQgAygLMh0uaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXJTdGF0ZSJcCg9Ib21lRm9sZGVyU3RhdGUSKAoGZm9sZGVyGAEgASgLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISDgoGaG9sZGVyGAIgASgJEg8KB2Fic2VuY2UYAyABKAkifgoMU2hhcmVkVm9sdW1lEhMKC2FwcGxpY2F0aW9uGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAMgASgJEgwKBHBhdGgYBCABKAkSDwoHaXNfdXNlZBgFIAEoCBITCgtpc19vdXRkYXRlZBgGIAEoCCJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyqQEKC0hvbWVTZXJ2aWNlEkkKCFNlbmRIb21lEh0uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVxdWVzdBoeLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlc3BvbnNlEk8KClNlbmRVbnVzZWQSHy5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIigKFVRha2VPdmVyVW51c2VkUmVxdWVzdBIPCgd2b2x1bWVzGAEgAygJIhgKFlRha2VPdmVyVW51c2VkUmVzcG9uc2UiMAoRU2VuZFVudXNlZFJlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCRIKCgJ0bxgCIAEoCSIUChJTZW5kVW51c2VkUmVzcG9uc2UiIQoPU2VuZEhvbWVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCSIjChBTZW5kSG9tZVJlc3BvbnNlEg8KB2F3YWl0ZWQYASABKAkiaAoKSG9tZVJlY29yZBIMCgRub2RlGAEgASgJEhMKC2Fza2VkX2F0X21zGAIgASgBEgwKBHJhbmsYAyABKAESKQoHZm9sZGVycxgEIAMoCzIYLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyIrwBCghIb21lTm9kZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEwoLYXNrZWRfYXRfbXMYAyABKAESEwoLaXNfbW92ZWRfaW4YBCABKAgSNgoIcmVwbGljYXMYBSADKAsyJC5oeXBlcmNvcmUudjEuSG9tZU5vZGUuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiTgoORmFpbGJhY2tSZWNvcmQSEwoLYXNrZWRfYXRfbXMYASABKAESJwoGZ3JvdXBzGAIgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCKQAQoKSG9tZUZvbGRlchIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghvcmlnaW5hbBgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhQKDGxhdGVfY2hhbmdlcxgGIAMoCRIrCgpsYXRlX2VkaXRzGAcgASgLMhcuaHlwZXJjb3JlLnYxLkxhdGVFZGl0cyI9CglMYXRlRWRpdHMSDQoFZmlsZXMYASABKA0SEwoLZGlyZWN0b3JpZXMYAiABKA0SDAoEbGlzdBgDIAEoCSLDAQoJSG9tZUdyb3VwEgwKBG5hbWUYCCABKAkSEgoKaXNfY292ZXJlZBgJIAEoCBIQCghzbG90X2lkcxgKIAMoCRIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKGAgoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2USWwoOVGFrZU92ZXJVbnVzZWQSIy5oeXBlcmNvcmUudjEuVGFrZU92ZXJVbnVzZWRSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlRha2VPdmVyVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
+
+/**
+ * @generated from message hypercore.v1.TakeOverUnusedRequest
+ */
+export type TakeOverUnusedRequest = Message<"hypercore.v1.TakeOverUnusedRequest"> & {
+  /**
+   * @generated from field: repeated string volumes = 1;
+   */
+  volumes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.TakeOverUnusedRequest.
+ * Use `create(TakeOverUnusedRequestSchema)` to create a new message.
+ */
+export const TakeOverUnusedRequestSchema: GenMessage<TakeOverUnusedRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 0);
+
+/**
+ * @generated from message hypercore.v1.TakeOverUnusedResponse
+ */
+export type TakeOverUnusedResponse = Message<"hypercore.v1.TakeOverUnusedResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.TakeOverUnusedResponse.
+ * Use `create(TakeOverUnusedResponseSchema)` to create a new message.
+ */
+export const TakeOverUnusedResponseSchema: GenMessage<TakeOverUnusedResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 1);
 
 /**
  * @generated from message hypercore.v1.SendUnusedRequest
@@ -36,7 +66,7 @@ export type SendUnusedRequest = Message<"hypercore.v1.SendUnusedRequest"> & {
  * Use `create(SendUnusedRequestSchema)` to create a new message.
  */
 export const SendUnusedRequestSchema: GenMessage<SendUnusedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 0);
+  messageDesc(file_hypercore_v1_home, 2);
 
 /**
  * @generated from message hypercore.v1.SendUnusedResponse
@@ -49,7 +79,7 @@ export type SendUnusedResponse = Message<"hypercore.v1.SendUnusedResponse"> & {
  * Use `create(SendUnusedResponseSchema)` to create a new message.
  */
 export const SendUnusedResponseSchema: GenMessage<SendUnusedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 1);
+  messageDesc(file_hypercore_v1_home, 3);
 
 /**
  * @generated from message hypercore.v1.SendHomeRequest
@@ -66,7 +96,7 @@ export type SendHomeRequest = Message<"hypercore.v1.SendHomeRequest"> & {
  * Use `create(SendHomeRequestSchema)` to create a new message.
  */
 export const SendHomeRequestSchema: GenMessage<SendHomeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 2);
+  messageDesc(file_hypercore_v1_home, 4);
 
 /**
  * @generated from message hypercore.v1.SendHomeResponse
@@ -85,7 +115,7 @@ export type SendHomeResponse = Message<"hypercore.v1.SendHomeResponse"> & {
  * Use `create(SendHomeResponseSchema)` to create a new message.
  */
 export const SendHomeResponseSchema: GenMessage<SendHomeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 3);
+  messageDesc(file_hypercore_v1_home, 5);
 
 /**
  * Record "home/APP@NODE-ID". Only that node writes it, from root's consent there. It outlives the application, and is in no backup.
@@ -125,7 +155,7 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
  * Use `create(HomeRecordSchema)` to create a new message.
  */
 export const HomeRecordSchema: GenMessage<HomeRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 4);
+  messageDesc(file_hypercore_v1_home, 6);
 
 /**
  * Record "app-home/APP", which changes of the application write. A node with its covered folders takes precedence over this one.
@@ -170,7 +200,7 @@ export type HomeNode = Message<"hypercore.v1.HomeNode"> & {
  * Use `create(HomeNodeSchema)` to create a new message.
  */
 export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 5);
+  messageDesc(file_hypercore_v1_home, 7);
 
 /**
  * Record "failback/APP@NODE-ID". Only that node writes it, while it is the home.
@@ -196,7 +226,7 @@ export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
  * Use `create(FailbackRecordSchema)` to create a new message.
  */
 export const FailbackRecordSchema: GenMessage<FailbackRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 6);
+  messageDesc(file_hypercore_v1_home, 8);
 
 /**
  * A folder of a node at which a part of a volume is mounted.
@@ -251,7 +281,7 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  * Use `create(HomeFolderSchema)` to create a new message.
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 7);
+  messageDesc(file_hypercore_v1_home, 9);
 
 /**
  * The changes that programs on the host made in an old directory after its last copy. The volume does not have them.
@@ -282,7 +312,7 @@ export type LateEdits = Message<"hypercore.v1.LateEdits"> & {
  * Use `create(LateEditsSchema)` to create a new message.
  */
 export const LateEditsSchema: GenMessage<LateEdits> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 8);
+  messageDesc(file_hypercore_v1_home, 10);
 
 /**
  * Replicas and volumes that return to their home together. Times are milliseconds since the epoch.
@@ -360,7 +390,7 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
  * Use `create(HomeGroupSchema)` to create a new message.
  */
 export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 9);
+  messageDesc(file_hypercore_v1_home, 11);
 
 /**
  * Where the files of an application's covered folders are.
@@ -396,7 +426,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 10);
+  messageDesc(file_hypercore_v1_home, 12);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -427,7 +457,7 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 11);
+  messageDesc(file_hypercore_v1_home, 13);
 
 /**
  * A volume of another application that several projects have mounted in Docker.
@@ -477,7 +507,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
  * Use `create(SharedVolumeSchema)` to create a new message.
  */
 export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 12);
+  messageDesc(file_hypercore_v1_home, 14);
 
 /**
  * A folder that another application has covered.
@@ -513,7 +543,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 13);
+  messageDesc(file_hypercore_v1_home, 15);
 
 /**
  * Members only. Implemented in agent/scheduling/moves/home_service.ts.
@@ -540,6 +570,16 @@ export const HomeService: GenService<{
     methodKind: "unary";
     input: typeof SendUnusedRequestSchema;
     output: typeof SendUnusedResponseSchema;
+  },
+  /**
+   * Has a node with copies in sync take over mirrored volumes from an unreachable node, all or none. Version 0.4.0 lacks this call.
+   *
+   * @generated from rpc hypercore.v1.HomeService.TakeOverUnused
+   */
+  takeOverUnused: {
+    methodKind: "unary";
+    input: typeof TakeOverUnusedRequestSchema;
+    output: typeof TakeOverUnusedResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_home, 0);
