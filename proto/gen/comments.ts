@@ -407,7 +407,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.AppFolders.wants_copies": "Only agents set the following fields.\nSee Application.",
   "hypercore.v1.AppFolders.home": "Absent unless the application has real paths of its project.",
   "hypercore.v1.AppFolders.had_real_paths": "Whether root has ever given it real paths. Nodes may then allow it more than root still mounts.",
-  "hypercore.v1.AppFolders.has_reserved_paths": "See ReservePaths. It counts until had_real_paths is set.",
+  "hypercore.v1.AppFolders.has_reserved_paths": "Whether root has given it paths of a node or is about to, also with `--no-in-place`. Tokens then get only root_mounts.",
   "hypercore.v1.AppFolders.trusts_tokens": "Whether root has decided that writing to them does not count as a host privilege.",
   "hypercore.v1.AppFolders.root_mounts": "The mounts of root's latest deployment that are paths of a node or in covered folders. Tokens get no more of a project.",
   "hypercore.v1.AppFolders.updated_images": "For the services whose images Update has changed since they were last deployed.",

@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { LiveAppsView } from "../../agent/scheduling/apps/app_controller.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { BY_CLUSTER } from "../../agent/scheduling/apps/home/token_changes.ts";
 import { AppsCore } from "../../agent/scheduling/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
@@ -60,7 +61,11 @@ async function storedApplications(): Promise<{ store: AppStore; heapMiB: number 
       const value = create(AppRevisionSchema, { number: BigInt(number), cause: "deploy", services });
       await store.addRevision(name, { key: `${number}-a`, value }, []);
     }
-    await store.putRecord(name, { revision: `${REVISIONS}-a`, addresses: [`name/web-${name}`] } as never);
+    await store.putRecord(
+      name,
+      { revision: `${REVISIONS}-a`, addresses: [`name/web-${name}`] } as never,
+      BY_CLUSTER,
+    );
     const revision = `${REVISIONS}-a`, servingIds = [`web${i}`, `db${i}`];
     const rollout = create(AppRolloutSchema, { revision, phase: "done", serving: revision, servingIds });
     await store.putRollout(name, rollout, undefined);

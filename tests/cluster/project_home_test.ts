@@ -82,7 +82,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     assert.match(await call("AppService/ReservePaths", { ...admin, ...reservation }), /only root/);
     await call("AppService/ReservePaths", { token: ROOT, ...reservation });
     const early = application("early", { type: "bind", source: "~/early", target: "/app", readOnly: true });
-    assert.match(await call("AppService/Deploy", { ...operator, application: early }), /root has begun/);
+    assert.match(await call("AppService/Deploy", { ...operator, application: early }), /root.s latest/);
     assert.match(
       await call("AppService/GetFolders", { token: ROOT, application: "shop" }),
       /has_?reserved_?paths":true/i,
@@ -131,6 +131,31 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       /closed to tokens/,
     );
     await cli("node disallow app:other:~");
+  });
+
+  await step("no token gets a directory that root has withdrawn with --no-in-place", async () => {
+    const copy = { folder: "copy" };
+    Deno.mkdirSync(`${dir}/withdrawn`);
+    const withDirectory = { volumes: [`${dir}/withdrawn:/marker`] };
+    write("copy", withDirectory);
+    await cli("up -d --yes --no-in-place", copy);
+    await cli("update copy/web --image web:2", operator);
+    write("copy", {});
+    await cli("up -d --yes --no-in-place", { ...copy, answer: "y" });
+    await refused("rollback copy", /web:\/marker mounts more/, admin);
+    write("copy", withDirectory);
+    await refused("up -d --yes", /web:\/marker mounts more/, { ...copy, ...admin });
+    await cli("down", copy);
+    await refused("up -d --yes", /web:\/marker mounts more/, { ...copy, ...admin });
+  });
+
+  await step("an operator does not enter root's job with a directory that no service mounts", async () => {
+    const copy = { folder: "copy" };
+    write("copy", {});
+    await cli("up -d", copy);
+    const job = (await cli("run -d --yes -v ~/withdrawn:/marker web", copy)).trim();
+    await refused(`exec -T ${job} true`, /root's latest deployment does not mount it/, operator);
+    await cli("down", copy);
   });
 
   await step("no token copies a folder, not even one that root has mounted before", async () => {
@@ -186,6 +211,31 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("up -d", { answer: "y" });
   });
 
+  await step("no token turns a workload into an application that is down", async () => {
+    const request = {
+      token: ROOT,
+      name: "scoped",
+      role: "operate",
+      scope: "shop",
+      images: ["docker.io/library/web"],
+    };
+    const scoped = { token: JSON.parse(await call("TokenService/Create", request)).token };
+    assert.ok(scoped.token);
+    await cli("down");
+    await cli("spawn web:1 --name shop", scoped);
+    for (const token of [scoped, admin]) {
+      await refused(
+        "update shop --image web:2",
+        /its home is ~\/shop on n1; run this there as root$/m,
+        token,
+      );
+    }
+    assert.match(await call("AppService/List", { ...admin, application: "shop" }), /none has this name/);
+    await cli("remove shop", scoped);
+    await cli("up -d");
+    await cli("scale shop/web=1", scoped);
+  });
+
   await step("the home follows a renamed folder, and goes to another by root's choice", async () => {
     Deno.renameSync(`${dir}/shop`, `${dir}/renamed`);
     await cli("-p shop up -d", { folder: "renamed" });
@@ -215,7 +265,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     const here = { folder: "blog" };
     await cli(`spawn web:1 --name job --volume ${name}:/all`, here);
     await refused("exec -T job true", /closed to tokens/, { ...here, ...operator });
-    await refused("update job --image web:2", /closed to tokens/, { ...here, ...operator });
+    await refused("update job --image web:2", /job:\/all mounts more/, { ...here, ...operator });
     for (const line of [`export ${name}`, `restore ${name}`]) {
       await refused(`volume ${line}`, /role admin/, { ...here, ...operator });
     }
@@ -234,7 +284,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       sources: { localMounts: [{ service: "web", target: "/a", path: "a" }] },
     };
     // The refusal must not tell that the guess is wrong.
-    assert.match(await call("AppService/Deploy", { ...operator, application: guess }), /mounts more/);
+    assert.match(await call("AppService/Deploy", { ...operator, application: guess }), /closed to tokens/);
     assert.match(await call("VolumeService/SetAside", { ...operator, name }), /role admin/);
     assert.match(
       await call("BackupService/Restore", { ...admin, volume: "any", newName: name }),

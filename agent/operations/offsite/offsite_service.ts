@@ -102,8 +102,9 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       const restored = await offsite.restore(volume, { ...options, client: principalOf(context) });
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
-    async *recover({ target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly }, { signal }) {
-      const options = { atMs: Number(atMs) || undefined, isReadOnly, signal };
+    async *recover({ target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly }, context) {
+      const { signal } = context;
+      const options = { atMs: Number(atMs) || undefined, isReadOnly, client: principalOf(context), signal };
       for await (
         const event of streamProgress(({ onStep }) => recovery.run(target, { ...options, onStep }))
       ) {

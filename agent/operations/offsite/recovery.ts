@@ -15,6 +15,7 @@ import type { AppUrls } from "../../scheduling/apps/app_states.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { Records } from "../../cluster/records/records.ts";
+import { isRoot, type Principal } from "../../rpc/principal.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
@@ -25,7 +26,7 @@ import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
-import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
+import { applicationOfRoot, type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
@@ -57,6 +58,7 @@ export interface RecoverOptions {
   atMs?: number;
   /** Whether nothing is written to the target, now or later. */
   isReadOnly: boolean;
+  client?: Principal;
   onStep: (step: string) => void;
   /** Ends the downloads, and the wait for the applications. What lies between them is not interrupted. */
   signal: AbortSignal;
@@ -113,10 +115,19 @@ export class Recovery {
     const snapshots = await repository.list();
     const backups = backupsIn(snapshots);
     const resumed = backups.find(({ id }) => id === begun);
-    const requireEmpty = () => resumed ?? this.#requireEmpty();
-    requireEmpty();
+    if (resumed === undefined) this.#requireEmpty();
     const backup = resumed ?? chooseBackup(backups, options.atMs);
     const saved = await repository.readCluster(backup.id);
+    const requireEmpty = () => {
+      if (resumed === undefined) this.#requireEmpty();
+      const name = applicationOfRoot(this.#options.apps, resumed ? saved.records : []);
+      if (name === undefined || isRoot(options.client)) return;
+      throw refusal(
+        "denied",
+        `root has deployed "${name}" with paths of a node here; run this as root on a node`,
+      );
+    };
+    requireEmpty();
     const warnings = saved.problems.map((problem) => `the backup was incomplete: ${problem}`);
     const outcome = create(RecoverOutcomeSchema, { atMs: saved.atMs, warnings });
     const { isReadOnly, onStep, signal } = options;

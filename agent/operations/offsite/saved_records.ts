@@ -1,11 +1,14 @@
-import { create, fromBinary } from "@bufbuild/protobuf";
+import { create, equals, fromBinary } from "@bufbuild/protobuf";
 import {
+  AppFoldersSchema,
   AppRecordSchema,
   AppRevisionSchema,
   AppRolloutSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type SavedRecord, SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
+import { BY_CLUSTER } from "../../scheduling/apps/home/token_changes.ts";
+import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
@@ -33,7 +36,7 @@ const COPIED = [
 
 export interface RecoveredRecordsOptions {
   records: Pick<Records, "list" | "put">;
-  apps: Pick<AppStore, "record" | "revisions" | "rollout" | "addRevision" | "putRollout" | "putRecord">;
+  apps: Pick<AppStore, "record" | "revisions" | "rollout" | "putRecord">;
   newId: () => string;
   nowMs: () => number;
 }
@@ -57,6 +60,21 @@ export function savedRecords(
       saved(record)
     ),
   ];
+}
+
+/**
+ * Returns an application to which root has given paths of a node in this cluster, also one that is down. A backup could replace its
+ * home and its services. `copied` are the records that an interrupted recovery may have stored itself.
+ */
+export function applicationOfRoot(
+  apps: Pick<AppStore, "allFolders">,
+  copied: readonly SavedRecord[],
+): string | undefined {
+  for (const [name, folders] of apps.allFolders()) {
+    const saved = copied.find(({ key }) => key === `app-folders/${name}`);
+    const isCopied = saved && equals(AppFoldersSchema, folders, fromBinary(AppFoldersSchema, saved.value));
+    if (limitsTokens(folders) && !isCopied) return name;
+  }
 }
 
 /**
@@ -121,10 +139,8 @@ async function rollOutAgain(
     cause: "recovery",
     previous: base.key,
   });
-  await apps.addRevision(name, { key, value }, []);
   // No replica serves, but completed jobs must not run again.
   const before = create(AppRolloutSchema, { revision, phase: "done", completedIds, failures });
-  await apps.putRollout(name, before, apps.rollout(name)?.value);
   const addresses = applicationAddresses(name, value.services.map(({ service }) => service!))
     .map(({ kind, value }) => `${kind}/${value}`);
   await apps.putRecord(name, {
@@ -133,5 +149,5 @@ async function rollOutAgain(
     removesVolumes: false,
     byMinority: false,
     addresses,
-  });
+  }, { ...BY_CLUSTER, revision: value, rollout: before });
 }

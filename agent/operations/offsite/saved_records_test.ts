@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
 import {
+  AppFoldersSchema,
   AppRecordSchema,
   type AppRevision,
   AppRevisionSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { recoverRecords } from "./saved_records.ts";
+import { applicationOfRoot, recoverRecords } from "./saved_records.ts";
 
 type Options = Parameters<typeof recoverRecords>[1];
 
@@ -35,9 +36,7 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
     record: () => undefined,
     rollout: () => undefined,
     revisions: () => [fake<ReturnType<Options["apps"]["revisions"]>[number]>({ key: "1-a", value })],
-    addRevision: (_name, { value }) => Promise.resolve(void added.push(value)),
-    putRollout: () => Promise.resolve(),
-    putRecord: () => Promise.resolve(),
+    putRecord: (_name, _record, { revision }) => Promise.resolve(void added.push(revision!)),
   });
   const record = toBinary(AppRecordSchema, create(AppRecordSchema, { revision: "1-a" }));
   await recoverRecords(
@@ -46,4 +45,15 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
   );
   const template = added[0].services[0].service!.template!;
   assert.deepEqual([...template.mounts, ...template.files].map(({ target }) => target), ["/data", "/conf"]);
+});
+
+Deno.test("a recovery tells root's applications from those that it has copied itself", () => {
+  const folders = create(AppFoldersSchema, { home: { folder: "/srv/shop" }, hadRealPaths: true });
+  const apps = { allFolders: () => new Map([["blog", create(AppFoldersSchema)], ["shop", folders]]) };
+  const copied = (value: typeof folders) => [
+    create(SavedRecordSchema, { key: "app-folders/shop", value: toBinary(AppFoldersSchema, value) }),
+  ];
+  assert.equal(applicationOfRoot(apps, []), "shop");
+  assert.equal(applicationOfRoot(apps, copied({ ...folders, home: undefined })), "shop");
+  assert.equal(applicationOfRoot(apps, copied(folders)), undefined);
 });

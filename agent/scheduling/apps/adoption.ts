@@ -21,7 +21,6 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { contentKeyAfter } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
-import { checkEntry } from "./home/token_mounts.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";
 import { usesDefaultHostname } from "./core/host_names.ts";
 
@@ -71,7 +70,6 @@ export class Adoption {
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (request === undefined) throw refuse("its node does not answer");
     checkHostRole(request, client);
-    checkEntry(request, { store, client });
     const reason = this.#refusal(id, request);
     if (reason !== undefined) throw refuse(reason);
     const { name } = request;
@@ -79,7 +77,7 @@ export class Adoption {
     try {
       const record = store.record(name);
       // Another client may have converted the workload at the same time.
-      if (record === undefined) await this.#adopt(id, request, options.by);
+      if (record === undefined) await this.#adopt(id, request, { by: options.by, client });
       else if (record.adoptedId !== id) throw refuse(`there is an application with the name "${name}"`);
     } finally {
       await lock.release(nodeId);
@@ -97,7 +95,11 @@ export class Adoption {
   }
 
   /** Stores an application with the running workload as its only replica. */
-  async #adopt(id: string, request: VmSpawnRequest, by = ""): Promise<void> {
+  async #adopt(
+    id: string,
+    request: VmSpawnRequest,
+    { by = "", client }: OnBehalf & { client?: Principal },
+  ): Promise<void> {
     const { store, core, newId, nowMs } = this.#options;
     const { name } = request;
     const template = create(VmSpawnRequestSchema, { ...request, name: "", requestId: "", dryRun: false });
@@ -110,7 +112,8 @@ export class Adoption {
       replicas: 1,
       stopFirst: request.publish.length > 0,
     });
-    checkApplication({ name, services: [service], contents: [] }, `update "${name}"`);
+    const action = `update "${name}"`;
+    checkApplication({ name, services: [service], contents: [] }, action);
     const key = revisionKey(1, newId());
     const revision = create(AppRevisionSchema, {
       number: 1n,
@@ -124,16 +127,14 @@ export class Adoption {
       cause: "spawn",
       contentKey: contentKeyAfter(undefined),
     });
-    await store.addRevision(name, { key, value: revision }, []);
-    const rollout = {
+    const rollout = create(AppRolloutSchema, {
       revision: key,
       phase: "done",
       serving: key,
       servingIds: [id],
       servingServices: [name],
       changedAtMs: BigInt(nowMs()),
-    };
-    await store.putRollout(name, create(AppRolloutSchema, rollout), undefined);
+    });
     await store.putRecord(name, {
       revision: key,
       isRemoving: false,
@@ -141,6 +142,6 @@ export class Adoption {
       byMinority: !core.hasMajority,
       addresses: applicationAddresses(name, [service]).map(({ kind, value }) => `${kind}/${value}`),
       adoptedId: id,
-    });
+    }, { client, action, definesServices: true, revision, rollout });
   }
 }

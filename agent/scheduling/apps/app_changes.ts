@@ -86,7 +86,8 @@ import { claimsToStore } from "./inventory/claims.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
-import { checkReservation, ProjectGuard, requireRoot } from "./home/project_guard.ts";
+import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
+import { checkAuthor, checkReleases } from "./home/token_changes.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
 import { withHomeTies } from "./home/staying_services.ts";
@@ -243,7 +244,7 @@ export class AppChanges {
     if (options.takeOver !== undefined) {
       checkTakeOver(application, { ...options, takeOver: options.takeOver, action });
     }
-    return await this.#change(name, { action, ...options }, (current) => {
+    return await this.#change(name, { action, ...options, definesServices: true }, (current) => {
       const { merge } = application;
       const selection = merge === undefined || options.takeOver !== undefined
         ? replaced(services, { current, only })
@@ -624,7 +625,7 @@ export class AppChanges {
         isRemoving: true,
         removesVolumes,
         byMinority: !core.hasMajority,
-      });
+      }, { client: options.client, action, definesServices: false });
       const services = store.revision(name, record.revision)?.services ?? [];
       const revision = BigInt(numberOf(record.revision));
       return {
@@ -639,13 +640,17 @@ export class AppChanges {
 
   async #change(
     name: string,
-    options: ChangeOptions & { action: string; isRepair?: boolean },
+    options: ChangeOptions & { action: string; isRepair?: boolean; definesServices?: boolean },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
     const { store, core, folders, leftVolumes, volumeRecords: { homes }, nodeId } = this.#options;
     const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
+      const { client, action, definesServices = false } = options;
+      const author = { client, action, definesServices };
+      // The store repeats both checks of the author. A dry run must fail too, and a rejected change must not write the other records.
+      checkAuthor(name, { ...author, store });
       const current = this.#current(name, options.action);
       if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
         throw refusal(
@@ -657,7 +662,6 @@ export class AppChanges {
       const asked = next(current);
       const before = current === undefined ? [] : servicesOf(current);
       const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
-      checkReservation(services, { ...options, folders: guarded });
       const moved = {
         ...guarded,
         updatedImages: updatedImages(guarded.updatedImages, {
@@ -683,6 +687,7 @@ export class AppChanges {
         ...wanted,
         services: images.services,
       }, options);
+      checkReleases(name, { ...author, store, releases: revision.services });
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
       const notes = dataNotes(revision.services.map(({ service }) => service!), {
         changes,
@@ -763,7 +768,6 @@ export class AppChanges {
         claims: claimsToStore(name, { ...this.#options, next: revision }),
       });
       await homes.assign(name, home);
-      await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.
       await store.putRecord(name, {
@@ -772,7 +776,7 @@ export class AppChanges {
         removesVolumes: false,
         byMinority,
         addresses,
-      });
+      }, { ...author, revision, contents });
       await images.commit();
       return { plan, revision: key };
     } finally {

@@ -42,6 +42,7 @@ import type { Garbage, Holdings, RevisionSummary, Room } from "./core/retention.
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
+import { type Author, checkAuthor, checkReleases } from "./home/token_changes.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -60,6 +61,15 @@ const MAX_CACHED = 64;
 export interface StoredRevision {
   key: string;
   value: AppRevision;
+}
+
+/** The author of an application's record, and what is stored before that record. */
+export interface RecordChange extends Author {
+  /** The desired revision, if it is new. */
+  revision?: AppRevision;
+  contents?: readonly Content[];
+  /** Replaces the state of the latest rollout. */
+  rollout?: AppRollout;
 }
 
 /** What a change adds to the record store. */
@@ -444,11 +454,23 @@ export class AppStore
   /**
    * Stores the record of an application, which names its desired revision. This begins the rollout: the write wakes the controllers of
    * all members through {@linkcode AppStore.watch}. If `adoptedId` is absent, the stored one is kept.
+   *
+   * If the author may not make this change, throws like {@linkcode checkAuthor} and {@linkcode checkReleases}, and stores nothing.
    */
   async putRecord(
     name: string,
     record: Omit<AppRecord, "$typeName" | "adoptedId"> & { adoptedId?: string },
+    { revision, contents = [], rollout, ...author }: RecordChange,
   ): Promise<void> {
+    if (!record.isRemoving) {
+      checkAuthor(name, { ...author, store: this });
+      const releases = (revision ?? this.revision(name, record.revision))?.services ?? [];
+      checkReleases(name, { ...author, store: this, releases });
+    }
+    if (revision !== undefined) {
+      await this.addRevision(name, { key: record.revision, value: revision }, contents);
+    }
+    if (rollout !== undefined) await this.putRollout(name, rollout, this.rollout(name)?.value);
     const { adoptedId = this.record(name)?.adoptedId } = record;
     const value = toBinary(AppRecordSchema, create(AppRecordSchema, { ...record, adoptedId }));
     await this.#records.put(`${APP}${name}`, value);

@@ -25,6 +25,7 @@ import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
 import { INSTALLED_BASE_URL } from "../../settings/definitions.ts";
 import { AppStates, AppUrls } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
+import { BY_CLUSTER } from "./home/token_changes.ts";
 import { checkApplication } from "./check_application.ts";
 import {
   MAX_APP_REPLICAS,
@@ -105,7 +106,7 @@ Deno.test("an invalid application is refused with the service and the reason", (
 Deno.test("a port that applications share cannot become the port of one of them", async () => {
   const store = new AppStore(await memoryStore());
   for (const name of ["shop", "blog"]) {
-    await store.putRecord(name, { revision: "1-a", addresses: ["HTTP port/80"] } as never);
+    await store.putRecord(name, { revision: "1-a", addresses: ["HTTP port/80"] } as never, BY_CLUSTER);
   }
   const ownerFor = (name: string, kind: Address["kind"]) =>
     store.owner({ kind, value: "80" }, applicationId(name))?.name;
@@ -133,7 +134,7 @@ Deno.test("a boot follows the dependencies of the revision that serves, not of a
   }
   const conditions = () =>
     store.dependenciesOf({ application: "shop", service: "web" }).map(({ condition }) => condition);
-  await store.putRecord("shop", { revision: "2-a", addresses: [] } as never);
+  await store.putRecord("shop", { revision: "2-a", addresses: [] } as never, BY_CLUSTER);
   assert.deepEqual(conditions(), ["completed"]);
   const rollout = create(AppRolloutSchema, { revision: "2-a", phase: "failed", serving: "1-a" });
   await store.putRollout("shop", rollout, undefined);
@@ -251,7 +252,7 @@ Deno.test("stored routes that are invalid refuse their paths, and are logged onc
   value.services[0].service!.template!.routing!.routes[0].allow = ["nowhere"];
   await store.addRevision("shop", { key: "2-a", value }, []);
   // This revision has not arrived, so the one before it counts.
-  await store.putRecord("shop", { ...store.record("shop")!, revision: "3-a" });
+  await store.putRecord("shop", { ...store.record("shop")!, revision: "3-a" }, BY_CLUSTER);
   for (const { revisions } of [store.rulesOf("shop"), store.rulesOf("shop")]) {
     assert.deepEqual(revisions[0][0].rules!.map(({ path, isRefused }) => [path, isRefused]), [["/x", true]]);
   }
@@ -268,7 +269,11 @@ Deno.test("routes are left out of a check while another engine has one of their 
 
 Deno.test("applications share a domain only by different paths, and only if they may", async () => {
   const store = new AppStore(await memoryStore());
-  await store.putRecord("shop", { revision: "1-a", addresses: ["domain/a.test", "path/b.test/x"] } as never);
+  await store.putRecord(
+    "shop",
+    { revision: "1-a", addresses: ["domain/a.test", "path/b.test/x"] } as never,
+    BY_CLUSTER,
+  );
   const cases: [value: string, isFreeIfShared: boolean][] = [
     ["a.test", false],
     ["www.a.test", false],
@@ -301,7 +306,7 @@ Deno.test("a replica that is named after its id stays, and its successors inheri
     const { service } = await deployed(new AppStore(await memoryStore()), "mq:1");
     const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: [id] }] });
     await store.addRevision("shop", { key: "1-a", value }, []);
-    await store.putRecord("shop", { revision: "1-a", addresses: [] } as never);
+    await store.putRecord("shop", { revision: "1-a", addresses: [] } as never, BY_CLUSTER);
     assert.equal((await changesOf(store).deploy(shop("mq:1"))).revision, "1-a");
     await interlude(store);
     const { replicaIds: [successor], hostnames } = await deployed(store, "mq:3");
@@ -414,7 +419,7 @@ Deno.test("contents of a new application survive the late removal of the earlier
     const content = { digest: "d", data: new Uint8Array(1) } as never;
     const store = new AppStore(records);
     await store.addRevision("shop", { key, value: create(AppRevisionSchema) }, [content]);
-    await store.putRecord("shop", { revision: key } as never);
+    await store.putRecord("shop", { revision: key } as never, BY_CLUSTER);
     return store;
   };
   const earlier = await add(there, "1-a");
@@ -439,7 +444,7 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
       { digest, data: new Uint8Array(1) } as never,
     ]);
   }
-  await store.putRecord("shop", { revision: "1-a" } as never);
+  await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const changed = () => granted().then((lock) => ({ ...lock, changedOn: "n2" }));
   await garbageOf(store, changed).collect("shop");
   assert.equal(store.revisions("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
@@ -461,7 +466,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
   const service = fake<Service>({ name: "migrate", template });
   const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
   await store.addRevision("shop", { key: "1-a", value }, []);
-  await store.putRecord("shop", { revision: "1-a" } as never);
+  await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const done = { revision: "1-a", serving: "1-a", phase: "done", servingIds: ["a"], completedIds: ["a"] };
   await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
   const parts = {
@@ -480,7 +485,7 @@ Deno.test("a published port is shown at the floating address, if there is one", 
   const publish = [{ hostPort: 81, port: 80, protocol: "tcp" }];
   const services = [{ service: { name: "web", template: { ...template, publish } }, replicaIds: ["a"] }];
   await store.addRevision("shop", { key: "1-a", value: create(AppRevisionSchema, { services }) }, []);
-  await store.putRecord("shop", { revision: "1-a" } as never);
+  await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const settings = { current: { baseDomain: INSTALLED_BASE_URL } };
   const urlsWith = (floatingAddress?: string) =>
     new AppUrls({ store, manager: fake({}), settings, ownAddress: () => "10.0.0.1", floatingAddress })
@@ -492,7 +497,7 @@ Deno.test("a published port is shown at the floating address, if there is one", 
 /** Returns the parts of a node that knows the end of the first rollout of "shop", but not its revision. */
 async function afterRollout() {
   const store = new AppStore(await memoryStore());
-  await store.putRecord("shop", { revision: "1-a" } as never);
+  await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const done = create(AppRolloutSchema, { revision: "1-a", serving: "1-a", phase: "done" });
   await store.putRollout("shop", done, undefined);
   return { store, core: { replicas: () => [] }, urls: { of: () => [], outcome: () => ({}) } };

@@ -40,6 +40,7 @@ import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import { nameOf } from "./origins/present_data.ts";
 import { ProjectGuard } from "./home/project_guard.ts";
+import { checkAuthor } from "./home/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home/staying_services.ts";
@@ -144,6 +145,8 @@ export class ServiceJobs {
     const lock = await locks.take(application, options);
     try {
       const folders = new AppFolders(this.#options).of(application);
+      // A job has its own definition of a service, but writes no record of the application.
+      checkAuthor(application, { store, client: options.client, action, definesServices: true });
       projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
       const services = given.map((each) => withFolderVolumes(each, folders.volumes));
       const guarded = await dataGuard.check(

@@ -12,8 +12,6 @@ import { belongsToNode } from "../system_paths.ts";
 /** A deployment or a job, as far as it decides whether that comes from the home. */
 export interface HomeRequest {
   application: string;
-  /** Whether root on the called node asks. */
-  isRoot: boolean;
   /** See `Application.home`; with the id of the called node. */
   from: Pick<ProjectHome, "nodeId" | "folder" | "fileId"> | undefined;
   services: readonly Service[];
@@ -28,13 +26,21 @@ export interface HomeRequest {
   exists(path: string): boolean;
 }
 
-/** Returns why the application's home forbids a request, with the way out; undefined if it does not. */
+/** Returns why a token may not deploy an application with this home, with the remedy. */
+export function tokenProblem(home: ProjectHome, { isDeployed }: { isDeployed: boolean }): string {
+  return goHome(home) + (isDeployed ? ', or change an image with "hypercore update"' : "");
+}
+
+function goHome({ folder, node }: ProjectHome): string {
+  return `its home is ${folder} on ${node}; run this there as root`;
+}
+
+/** Returns why the application's home forbids a request of root, with the way out; undefined if it does not. */
 export function homeProblem(folders: AppFolders, request: HomeRequest): string | undefined {
   const { home } = folders;
   const { application, from, services, kept, isDeployed } = request;
   if (home === undefined) return undefined;
-  const reason = `its home is ${home.folder} on ${home.node}; run this there as root`;
-  if (!request.isRoot) return `${reason}, or change an image with "hypercore update"`;
+  const reason = goHome(home);
   const isSameNode = from?.nodeId === home.nodeId;
   if (isSameNode && from.folder === home.folder) return undefined;
   if (folders.volumes.length > 0) {
@@ -99,6 +105,11 @@ export function realPathOf(mount: Mount, { volumes }: Pick<AppFolders, "volumes"
   if (mount.type === "bind") return posix.resolve("/", mount.source);
   const covered = volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
   return covered && posix.resolve(covered.path, `./${mount.subpath}`);
+}
+
+/** Reports whether root has given an application paths of a node, so that tokens get only the mounts of root's latest deployment. */
+export function limitsTokens({ hadRealPaths, hasReservedPaths, rootMounts }: AppFolders): boolean {
+  return hadRealPaths || hasReservedPaths || rootMounts.length > 0;
 }
 
 /** Returns those of root's mounts that are paths of the project. */

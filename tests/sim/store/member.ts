@@ -9,6 +9,7 @@ import { memoryStore } from "../../../agent/cluster/records/testing.ts";
 import { AppChanges, type AppChangesOptions } from "../../../agent/scheduling/apps/app_changes.ts";
 import { AppGarbage } from "../../../agent/scheduling/apps/app_garbage.ts";
 import { AppStore } from "../../../agent/scheduling/apps/app_store.ts";
+import { BY_CLUSTER } from "../../../agent/scheduling/apps/home/token_changes.ts";
 import { pulledVersion } from "../../../agent/scheduling/apps/core/image_versions.ts";
 import { revisionKey } from "../../../agent/cluster/state/core/revision_key.ts";
 import { ImageChoice, type ImageChoiceOptions } from "../../../agent/scheduling/apps/image_choice.ts";
@@ -190,7 +191,7 @@ export class StoreMember {
       action: "deploy",
     });
     await apps.addRevision(name, revision, [content]);
-    await apps.putRecord(name, { ...record, revision: revision.key });
+    await apps.putRecord(name, { ...record, revision: revision.key }, BY_CLUSTER);
     const pulled = pulledVersion({ imageRef, digest: template.imageDigest }, {
       nowMs: nowMs(),
       isPending: false,

@@ -14,6 +14,7 @@ import {
   homeProblem,
   type HomeRequest,
   isOfProject,
+  limitsTokens,
   projectMounts,
 } from "../../../spec/home/project_home.ts";
 import type { AppStore } from "../app_store.ts";
@@ -43,7 +44,10 @@ export class ProjectGuard {
     this.#options = options;
   }
 
-  /** Throws `precondition` unless a deployment or job comes from the application's home, or root may leave that. */
+  /**
+   * Throws `precondition` unless root's deployment or job comes from the application's home, or root may leave that. Throws `denied` if
+   * a token sets a field that only root may set.
+   */
   requireHome(
     { name, services, home, sources, trustsTokens, folders: given }: Application,
     { folders, client, action, kept, isJob }: Asking & Pick<HomeRequest, "kept" | "isJob">,
@@ -51,7 +55,6 @@ export class ProjectGuard {
     const { store, nodeId } = this.#options;
     const problem = homeProblem(folders, {
       application: name,
-      isRoot: isRoot(client),
       from: home && { ...home, nodeId },
       services,
       kept,
@@ -81,10 +84,7 @@ export class ProjectGuard {
       isChosen: (service: string) => boolean;
     },
   ): AppFolders {
-    if (!isRoot(client)) {
-      checkMounts(services, { ...this.#options, folders, action });
-      return { ...folders, wantsCopies };
-    }
+    if (!isRoot(client)) return { ...folders, wantsCopies };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
     // The command may not have read the files of the services that it leaves alone.
@@ -96,6 +96,7 @@ export class ProjectGuard {
       wantsCopies,
       home: from?.folder ? { ...from, node: nodeName, nodeId, readPaths } : undefined,
       hadRealPaths: folders.hadRealPaths || (from !== undefined && rootMounts.length > 0),
+      hasReservedPaths: limitsTokens(folders) || rootMounts.length > 0,
       trustsTokens: trustsTokens ?? folders.trustsTokens,
     };
     const isUsed = projectMounts(next).length > 0 ||
@@ -120,13 +121,12 @@ export class ProjectGuard {
   ): AppFolders {
     const { mounts } = services[0].template!;
     if (!isRoot(client)) checkMounts(services, { ...this.#options, folders, action });
-    checkReservation(services, { folders, client, action });
     checkMountRole({ mounts }, { ...this.#options, folders, client });
     const hasRealPaths = home !== undefined && mounts.some((mount) => isOfNode(mount, folders));
     return { ...folders, hadRealPaths: folders.hadRealPaths || hasRealPaths };
   }
 
-  /** Returns the record after a rollback. Throws if that would leave the data at the home behind, or would give a token more than root mounts. */
+  /** Returns the record after a rollback. Throws if that would leave the data at the home behind. */
   afterRollback(services: readonly Service[], { folders, client, action }: Asking): AppFolders {
     for (const { service, mount } of projectMounts(folders)) {
       const template = services.find(({ name }) => name === service)?.template;
@@ -141,14 +141,12 @@ export class ProjectGuard {
         `${name} would no longer have its files in ${folder} on ${node}; edit the Compose file there, and run "hypercore up"`,
       );
     }
-    if (isRoot(client)) {
-      return {
-        ...folders,
-        rootMounts: nodeMounts(services, { folders, isChosen: () => false }),
-      };
-    }
-    checkMounts(services, { ...this.#options, folders, action });
-    return folders;
+    if (!isRoot(client)) return folders;
+    return {
+      ...folders,
+      rootMounts: nodeMounts(services, { folders, isChosen: () => false }),
+      hasReservedPaths: limitsTokens(folders),
+    };
   }
 }
 
@@ -163,13 +161,6 @@ function nodeMounts(
     return template!.mounts.filter((mount) => isOfNode(mount, folders))
       .map((mount) => create(ServiceMountSchema, { service, mount }));
   });
-}
-
-/** Throws `denied` if a token's services would get paths that root has allowed for its own first deployment. */
-export function checkReservation(services: readonly Service[], { folders, client, action }: Asking): void {
-  if (!folders.hasReservedPaths || folders.hadRealPaths || isRoot(client)) return;
-  if (!services.some(({ template }) => template!.mounts.some((mount) => isOfNode(mount, folders)))) return;
-  throw refusal(action, "denied", "root has begun to give it paths of a node; deploy it as root there");
 }
 
 /** Throws `denied` unless a client is root on this node. */

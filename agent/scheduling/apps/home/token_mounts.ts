@@ -5,22 +5,28 @@
 
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppFolders, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
 import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
 import { overlaps } from "../../../spec/folders.ts";
 import { mountName } from "../../../spec/mount_sources.ts";
-import { controlsProject, realPathOf } from "../../../spec/home/project_home.ts";
+import { controlsProject, limitsTokens, realPathOf } from "../../../spec/home/project_home.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
-import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 
 /** Matches the paths with a link of the kernel that can lead anywhere, such as /proc/1/root. */
 const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
 
-type Store = Pick<AppStore, "allFolders">;
+/** What the checks read of `AppStore`, which calls them. */
+export interface StoredMounts {
+  folders(name: string): AppFolders;
+  allFolders(): Map<string, AppFolders>;
+  releases(name: string): ServiceRelease[];
+}
+
+type Store = Pick<StoredMounts, "allFolders">;
 
 interface Asking {
   store: Store;
@@ -39,7 +45,7 @@ export function checkMounts(
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
       // Any other path could be a link to one that is still allowed.
-      (reachesProject(mount, all) || (folders.hadRealPaths && isOfNode(mount, folders))) &&
+      (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) => isGrantedBy(mount, { granted: each, folders }))
     ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
@@ -95,7 +101,7 @@ export function checkEntry(
   request: VmSpawnRequest,
   { store, client, application = owningApplication(request) }: Asking & {
     application?: string;
-    store: Pick<AppStore, "folders" | "releases">;
+    store: Pick<StoredMounts, "folders" | "releases">;
   },
 ): void {
   if (isAdmin(client) || request.mounts.length === 0) return;
@@ -107,10 +113,17 @@ export function checkEntry(
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );
   checkSpawn({ mounts: further, files: [] }, { store, client });
+  const withdrawn = further.find((mount) => limitsTokens(folders) && isOfNode(mount, folders));
+  if (withdrawn === undefined) return;
+  throw refusal(
+    `use "${withdrawn.source.slice(0, 256)}"`,
+    "denied",
+    "root's latest deployment does not mount it; run this as root on the node",
+  );
 }
 
 /** Returns all that a workload may mount. Of a large request, nodes publish only one mount of each kind, without its target. */
-function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<AppStore, "releases">): Mount[] {
+function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredMounts, "releases">): Mount[] {
   if (mounts.every(({ target }) => target !== "")) return mounts;
   const releases = store.releases(replica?.application ?? "").filter(({ service }) =>
     service!.name === replica!.service

@@ -4,7 +4,12 @@ import { existsSync } from "node:fs";
 import { relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
-import { controlsProject, homeProblem, realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import {
+  controlsProject,
+  homeProblem,
+  realPathOf,
+  tokenProblem,
+} from "../../../../agent/spec/home/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
@@ -23,10 +28,12 @@ export function planHome(
   { project, known, services, options, action, io, isJob = false }: AtHome & { isJob?: boolean },
 ): ProjectHome | undefined {
   const isRoot = isRootOnNode({ options, io });
+  if (!isRoot && known.folders?.home !== undefined) {
+    throw new CommandError(printable(`${action}: ${tokenProblem(known.folders.home, known)}`, Infinity));
+  }
   const home = isRoot && options.inPlace !== false ? describe(project) : undefined;
   const problem = known.folders && homeProblem(known.folders, {
     application: project.application.name,
-    isRoot,
     from: home && { ...home, nodeId: known.nodeId },
     services: project.application.services,
     kept: known.isDeployed ? keptServices(project.application, { services, known }) : [],

@@ -125,8 +125,8 @@ export async function allowPaths(
 ): Promise<() => Promise<void>> {
   if (allowances.length === 0) return () => Promise.resolve();
   const entries = allowances.map(({ entry }) => entry);
-  const { project, known: { folders }, isAtHome, api, action } = mounting;
-  const isOpenToTokens = isAtHome && !folders?.hadRealPaths && !folders?.hasReservedPaths;
+  const { project, known: { folders }, api, action } = mounting;
+  const isOpenToTokens = !folders?.hadRealPaths && !folders?.hasReservedPaths;
   const reserve = async (isReserved: boolean) => {
     if (!isOpenToTokens) return;
     await api.client(AppService).reservePaths({ application: project.application.name, isReserved }).catch(

@@ -143,7 +143,7 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   hadRealPaths: boolean;
 
   /**
-   * See ReservePaths. It counts until had_real_paths is set.
+   * Whether root has given it paths of a node or is about to, also with `--no-in-place`. Tokens then get only root_mounts.
    *
    * @generated from field: bool has_reserved_paths = 35;
    */
