@@ -16,6 +16,8 @@ import {
 } from "../volumes/mount_table.ts";
 
 const PROBE_TIMEOUT_MS = 30_000;
+/** Maximum size of the mount table, bytes. The line of each container lists all layers of its image. */
+const MAX_MOUNT_TABLE_BYTES = 64 << 20;
 
 /** Returns the failing mount of a cover, and the mount that covers it, as far as they exist and no later mount hides them. */
 export function mountsOfCover(
@@ -64,7 +66,12 @@ export function liveMountsIn(table: readonly HostMount[], coverId = COVER_PREFIX
 /** Reports whether a live mount is unbindable also in a new mount namespace, where a container runtime binds. Some kernels drop the flag there. */
 export async function barsContainers(cover: Cover): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];
-  const { stdout } = await runCommand({ program: "unshare", args, timeoutMs: PROBE_TIMEOUT_MS });
+  const { stdout } = await runCommand({
+    program: "unshare",
+    args,
+    timeoutMs: PROBE_TIMEOUT_MS,
+    maxOutputBytes: MAX_MOUNT_TABLE_BYTES,
+  });
   return mountsOfCover(cover, parseMountTable(stdout)).live?.isUnbindable === true;
 }
 

@@ -2,32 +2,53 @@
 
 import { readdir } from "node:fs/promises";
 import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
-import { runCommand } from "../lib/command.ts";
+import { eachRecord, runCommand } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { whileProgressing } from "../lib/progress.ts";
 import { isHidden, parseMountTable } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
 import { liveMountsIn } from "./layers.ts";
 
-/** Prints the link in /proc, and its target, of each working directory and each file that is open for writing. Such a link is writable. */
-const LIST_HANDLES = /* sh */ String.raw`printf '%s\n' /proc/[0-9]*/fd /proc/[0-9]*/cwd | xargs sh -c '
-  find "$@" -maxdepth 1 -perm -u+w -lname "/*" ! -lname /dev/null -printf "%p\0%l\0"' sh 2>/dev/null`;
-const LIST_TIMEOUT_MS = 60_000;
+/**
+ * Prints the link in /proc, a space, and the target of each working directory, and with an argument also of each file that is open for
+ * writing. Such a link is writable. The first `find` that is killed ends the listing.
+ */
+const LIST_HANDLES = /* sh */ String.raw`{
+  printf '%s\n' /proc/[0-9]*/cwd
+  [ $# = 0 ] || printf '%s\n' /proc/[0-9]*/fd
+} | xargs sh -c '
+  exec find "$@" -maxdepth 1 -perm -u+w -lname "/*" ! -lname /dev/null -printf "%p %l\0"' sh 2>/dev/null`;
+/** Exit code of xargs if `find` has reported an error, as it does for each process that exits meanwhile. */
+const SOME_FAILED = 123;
+/** Time without a new entry after which the listing fails, milliseconds. */
+const LIST_IDLE_MS = 60_000;
+
+/** A working directory of a process, or a file that the process has open for writing. */
+interface Handle {
+  pid: string;
+  /** Its link in /proc, and the target of that link. */
+  link: string;
+  target: string;
+  isFile: boolean;
+}
 
 /** Returns the programs that work in a folder or write to its files, each as `NAME (pid N)`. With `isWriting`, only the latter. */
 export async function programsIn(folder: string, { isWriting = false } = {}): Promise<string[]> {
-  const found = (await listHandles()).filter(({ target, isFile }) =>
-    isWithin(target, folder) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))
-  );
-  return await describe(found.map(({ pid }) => pid));
+  const pids = new Set<string>();
+  await visitHandles(({ pid, target, isFile }) => {
+    if (isWithin(target, folder) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))) pids.add(pid);
+  }, { withFiles: true });
+  return await describe(pids);
 }
 
 /** Returns the relative paths of the working directories in a folder, also of those that were entered through a live mount that has gone. */
 export async function enteredDirectories(folder: ForeignFile): Promise<string[]> {
   const root = await Deno.readLink(folder.path);
   const paths: string[] = [];
-  for (const { link, target } of (await listHandles()).filter(({ isFile }) => !isFile)) {
+  await visitHandles(async ({ link, target }) => {
     const inner = isWithin(target, root) ? target.slice(root.length) : target;
     if (await isDetachedIn({ link, target: inner }, folder)) paths.push(inner.slice(1) || ".");
-  }
+  }, { withFiles: false });
   return paths;
 }
 
@@ -38,34 +59,43 @@ export async function enteredDirectories(folder: ForeignFile): Promise<string[]>
 export async function remainingWriters(coverId: string, files: ForeignFile | undefined): Promise<string[]> {
   const own = await namespaceOf("self");
   const seen = new Set([own]);
-  const pids: string[] = [];
+  const pids = new Set<string>();
   for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
     const namespace = await namespaceOf(pid);
     if (seen.has(namespace)) continue;
     seen.add(namespace);
     const table = parseMountTable(await readOf(pid, "mountinfo"));
     const covers = liveMountsIn(table, coverId).filter((live) => !isHidden(live, table));
-    if (covers.some(({ options }) => options.includes("rw"))) pids.push(pid);
+    if (covers.some(({ options }) => options.includes("rw"))) pids.add(pid);
   }
   if (files === undefined) return await describe(pids);
-  for (const handle of await listHandles()) {
-    if (await isDetachedIn(handle, files) && (handle.isFile || await namespaceOf(handle.pid) !== own)) {
-      pids.push(handle.pid);
-    }
-  }
+  await visitHandles(async (handle) => {
+    if (pids.has(handle.pid) || !await isDetachedIn(handle, files)) return;
+    if (handle.isFile || await namespaceOf(handle.pid) !== own) pids.add(handle.pid);
+  }, { withFiles: true });
   return await describe(pids);
 }
 
-async function listHandles(): Promise<{ pid: string; link: string; target: string; isFile: boolean }[]> {
-  const { stdout } = await runCommand({
-    program: "sh",
-    args: ["-c", LIST_HANDLES],
-    timeoutMs: LIST_TIMEOUT_MS,
+/** Calls `visit` for each handle of the machine. Any container can make that list very long, so it is not kept. Throws if it is incomplete. */
+async function visitHandles(
+  visit: (handle: Handle) => void | Promise<void>,
+  { withFiles }: { withFiles: boolean },
+): Promise<void> {
+  let count = 0;
+  const onStdout = eachRecord("\0", (record) => {
+    count++;
+    const [, link, pid, target] = /^(\/proc\/(\d+)\/\S+) (.*)$/s.exec(record)!;
+    return visit({ pid, link, target, isFile: !link.endsWith("/cwd") });
   });
-  return Array.from(
-    stdout.matchAll(/(\/proc\/(\d+)\/[^\0]+)\0([^\0]*)\0/g),
-    ([, link, pid, target]) => ({ pid, link, target, isFile: !link.endsWith("/cwd") }),
-  );
+  const args = ["-c", LIST_HANDLES, "sh", ...withFiles ? ["files"] : []];
+  const { code } = await whileProgressing(
+    (signal) => runCommand({ program: "sh", args, onStdout, timeoutMs: Infinity, signal }),
+    { counter: () => Promise.resolve(count), idleMs: LIST_IDLE_MS },
+  ).catch((cause) => {
+    throw new RuntimeError("failed", `Cannot list the open files: ${reasonOf(cause)}`, { cause });
+  });
+  if (code === 0 || code === SOME_FAILED) return;
+  throw new RuntimeError("failed", `Cannot list the open files: xargs exits with ${code}`);
 }
 
 /** In a detached mount, the kernel names a file by its path below that mount. */
@@ -83,10 +113,10 @@ async function isDetachedIn(
   }
 }
 
-function describe(pids: readonly string[]): Promise<string[]> {
+function describe(pids: ReadonlySet<string>): Promise<string[]> {
   return Promise.all(
     Array.from(
-      new Set(pids),
+      pids,
       async (pid) => `${(await readOf(pid, "comm")).replace(/\p{Cc}/gu, "")} (pid ${pid})`,
     ),
   );

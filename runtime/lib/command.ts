@@ -3,7 +3,7 @@ import { reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
 import { directoryForChild } from "./processes.ts";
 
-/** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
+/** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed, and its call fails. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
 /** Input and output that counts as progress, bytes. A program that only renews a lock or retries a request has less. */
 const PROGRESS_BYTES = 64 << 20;
@@ -28,6 +28,8 @@ export interface CommandRequest {
   idleMs?: number;
   /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;
+  /** Whether the program may print any number of diagnostics, such as one per file. The result then has only the last ones that fit. */
+  keepsLastErrors?: boolean;
   /** Receives the standard output, which then has no size limit and is not in the result. The program waits for the promise. */
   onStdout?: (chunk: Uint8Array) => void | Promise<void>;
   /** Receives the error output while the program runs. */
@@ -46,9 +48,16 @@ export interface CommandResult {
   stderr: string;
 }
 
+/** A program has printed more than its limit. The code is not `exhausted`, which callers take for a full disk or table. */
+export class OutputTooLong extends RuntimeError {
+  constructor(program: string, maxBytes: number) {
+    super("failed", `Cannot run "${program}": it has printed more than ${maxBytes} bytes`);
+  }
+}
+
 /**
- * Runs a helper program. Throws `precondition` if the program does not exist, `timeout` after `timeoutMs` or `idleMs`, and `canceled` if the
- * signal aborts. Does not throw for a non-zero exit code.
+ * Runs a helper program. Throws `precondition` if the program does not exist, `timeout` after `timeoutMs` or `idleMs`, {@linkcode OutputTooLong} if
+ * its output exceeds `maxOutputBytes`, and `canceled` if the signal aborts. Does not throw for a non-zero exit code.
  */
 export type RunCommand = (request: CommandRequest) => Promise<CommandResult>;
 
@@ -76,13 +85,14 @@ export const runCommand: RunCommand = async (request) => {
   }
   const kill = () => killChild(child);
   scope.signal.addEventListener("abort", kill, { once: true });
+  const limit = { program, maxBytes: maxOutputBytes, kill };
   try {
     const [status, stdout, stderr] = await allDone([
       idleMs === undefined ? child.status : awaitUnlessIdle(child, { program, idleMs }),
       request.onStdout === undefined
-        ? readBounded(child.stdout, { maxBytes: maxOutputBytes, kill })
+        ? readBounded(child.stdout, limit)
         : passOn(child.stdout, { onChunk: request.onStdout, kill }),
-      readBounded(child.stderr, { maxBytes: maxOutputBytes, kill, onText: request.onStderr }),
+      readBounded(child.stderr, { ...limit, keepsLast: request.keepsLastErrors, onText: request.onStderr }),
       input === undefined ? undefined : writeAll(child.stdin, input),
       request.onWritten && reportWritten(child, request.onWritten),
     ]);
@@ -156,19 +166,43 @@ function canceled(program: string, signal: AbortSignal): RuntimeError {
   return new RuntimeError("canceled", `Cannot run "${program}": canceled`, { cause: signal.reason });
 }
 
+/** Reads an output stream. Beyond `maxBytes`, kills the program and throws, or with `keepsLast` drops the oldest chunks. */
 async function readBounded(
   stream: ReadableStream<Uint8Array>,
-  { maxBytes, kill, onText }: { maxBytes: number; kill: () => void; onText?: (text: string) => void },
+  { program, maxBytes, kill, keepsLast, onText }: {
+    program: string;
+    maxBytes: number;
+    kill: () => void;
+    keepsLast?: boolean;
+    onText?: (text: string) => void;
+  },
 ): Promise<string> {
   const chunks: Uint8Array[] = [];
   let size = 0;
   for await (const chunk of stream) {
-    size += chunk.length;
-    if (size > maxBytes) kill();
-    else chunks.push(chunk);
     onText?.(new TextDecoder().decode(chunk));
+    chunks.push(chunk);
+    size += chunk.length;
+    while (keepsLast && size > maxBytes) size -= chunks.shift()!.length;
+    if (size <= maxBytes) continue;
+    kill();
+    throw new OutputTooLong(program, maxBytes);
   }
   return await new Blob(chunks as BlobPart[]).text();
+}
+
+/** Returns a value for {@linkcode CommandRequest.onStdout} that splits the output into records, each of which ends with `terminator`. */
+export function eachRecord(
+  terminator: string,
+  onRecord: (record: string) => void | Promise<void>,
+): (chunk: Uint8Array) => Promise<void> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  return async (chunk) => {
+    const records = (rest + decoder.decode(chunk, { stream: true })).split(terminator);
+    rest = records.pop()!;
+    for (const record of records) await onRecord(record);
+  };
 }
 
 async function passOn(

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { dirname, resolve } from "node:path";
 import { allDone } from "./async.ts";
-import { runCommand } from "./command.ts";
+import { OutputTooLong, runCommand } from "./command.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { Semaphore } from "./locks.ts";
 import { writeAll } from "./streams.ts";
@@ -131,6 +131,10 @@ async function listSmallTree(
     args: ["-c", LIST, "sh", dir, `${MAX_SINGLE_SYNCS + 1}`],
     timeoutMs: Infinity,
     signal,
+  }).catch((error) => {
+    // Few paths can be too long together.
+    if (error instanceof OutputTooLong) return { code: 1, stdout: "" };
+    throw error;
   });
   const lines = stdout.split("\0").slice(0, -1);
   const isUsable = (line: string) =>

@@ -96,11 +96,7 @@ export class ConnectionGuard implements AsyncDisposable {
   async #enforceShares({ count, max }: TableLevel): Promise<Map<string, string>> {
     const { share, subnet, isolation, table, run } = this.#options;
     const isCrowded = share < 1 && count > share * max;
-    const fromBoth = async (verb: string, source: string) =>
-      await conntrack(run, [verb, "--orig-src", source]) +
-      await conntrack(run, [verb, "--orig-src", ipv6Of(source)]);
-    const listings = isCrowded ? await Promise.all(cidrsOf(subnet).map((cidr) => fromBoth("-L", cidr))) : [];
-    const held = countBySource(listings.join(""));
+    const held = isCrowded ? await countBySource(run, cidrsOf(subnet)) : new Map<string, number>();
     const interfaces = isolation.interfaces();
     const over = [...held].filter(([address, own]) =>
       interfaces.has(address) && own > Math.max(GUARANTEED * max, share * (max - count + own))
@@ -113,7 +109,10 @@ export class ConnectionGuard implements AsyncDisposable {
         : [{ name: "shares", hook, rules: [`ct state new iifname ${setOf(veths)} drop`] }],
     );
     for (const [address, own] of over) {
-      if (count > NEARLY_FULL * max && own > share * max) await fromBoth("-D", address);
+      if (count <= NEARLY_FULL * max || own <= share * max) continue;
+      for (const source of [address, ipv6Of(address)]) {
+        await conntrack(run, ["-D", "--orig-src", source], { onFlow() {} });
+      }
     }
     return new Map(over.map(([address, own]) => [
       address,
@@ -123,13 +122,18 @@ export class ConnectionGuard implements AsyncDisposable {
   }
 }
 
-/** Returns the number of connections in a listing of conntrack, by the IPv4 address of their container. */
-function countBySource(listing: string): Map<string, number> {
+/** Returns the number of connections from these IPv4 networks and their IPv6 equivalents, by the IPv4 address of their container. */
+async function countBySource(run: RunCommand, cidrs: readonly string[]): Promise<Map<string, number>> {
   const counts = new Map<string, number>();
-  for (const [, address] of listing.matchAll(/^.*? src=(\S+)/gm)) {
+  const onFlow = (line: string) => {
+    const address = / src=(\S+)/.exec(line)?.[1];
+    if (address === undefined) return;
     const source = ipv4Of(address);
     counts.set(source, (counts.get(source) ?? 0) + 1);
-  }
+  };
+  await Promise.all(cidrs.map(async (cidr) => {
+    for (const source of [cidr, ipv6Of(cidr)]) await conntrack(run, ["-L", "--orig-src", source], { onFlow });
+  }));
   return counts;
 }
 

@@ -1,4 +1,4 @@
-import type { CommandRequest, RunCommand } from "../lib/command.ts";
+import { type CommandRequest, eachRecord, type RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
@@ -7,6 +7,8 @@ import { cidrsOf, type Subnet } from "./subnet.ts";
 import { PUBLISHED_BIT } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
+/** Maximum size of a listing of conntrack that is read whole, bytes. A connection takes up to about 300. */
+const MAX_FLOWS_BYTES = 256 << 20;
 /** Timeout for acquiring the lock of iptables, in seconds. */
 const LOCK_WAIT_S = "20";
 
@@ -119,7 +121,12 @@ export class Forwarding {
 
   async #iptables(request: Omit<CommandRequest, "timeoutMs">): Promise<string> {
     const args = ["-w", LOCK_WAIT_S, ...request.args];
-    const { code, stdout, stderr } = await this.#run({ ...request, args, timeoutMs: TIMEOUT_MS });
+    const { code, stdout, stderr } = await this.#run({
+      ...request,
+      args,
+      timeoutMs: TIMEOUT_MS,
+      maxOutputBytes: MAX_LISTING_BYTES,
+    });
     if (code === 0) return stdout;
     throw new RuntimeError(
       "failed",
@@ -147,12 +154,16 @@ const FLOW = /^(udp|icmp|icmpv6|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$
 
 /**
  * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches. Returns an empty string if
- * the program is not installed.
+ * the program is not installed. With `onFlow`, passes it each line instead, so that the output has no limit.
  */
-export async function conntrack(run: RunCommand, args: readonly string[]): Promise<string> {
+export async function conntrack(
+  run: RunCommand,
+  args: readonly string[],
+  { onFlow }: { onFlow?: (line: string) => void } = {},
+): Promise<string> {
   try {
-    const request = { program: "conntrack", args, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
-    return (await run(request)).stdout;
+    const request = { program: "conntrack", args, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_FLOWS_BYTES };
+    return (await run({ ...request, onStdout: onFlow && eachRecord("\n", onFlow) })).stdout;
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "precondition") return "";
     throw error;

@@ -4,6 +4,7 @@ import { CniDriver, vethLink } from "./cni.ts";
 import {
   type CommandRequest,
   MAX_COMMAND_OUTPUT_BYTES,
+  OutputTooLong,
   type RunCommand,
   runCommand,
 } from "../lib/command.ts";
@@ -116,12 +117,15 @@ Deno.test("commands are limited in time and output, and can be canceled", async 
   abort.abort();
   await rejects(work, "canceled");
   await rejects(runCommand({ program: "/nonexistent", args: [], timeoutMs: 1000 }), "precondition");
-  const { code, stdout } = await runCommand({ program: "yes", args: [], timeoutMs: 60_000 });
-  assert.notEqual(code, 0);
-  assert.ok(stdout.length <= MAX_COMMAND_OUTPUT_BYTES);
-  const short = await runCommand({ program: "yes", args: [], timeoutMs: 60_000, maxOutputBytes: 10 });
-  assert.notEqual(short.code, 0);
-  assert.ok(short.stdout.length <= 10);
+  await assert.rejects(runCommand({ program: "yes", args: [], timeoutMs: 60_000 }), OutputTooLong);
+  const script = (text: string) => ({ program: "sh", args: ["-c", text], timeoutMs: 60_000 });
+  // The shell exits with 0, and may have done so before its output is read.
+  for (const text of ["echo 0123456789", "echo 0123456789 >&2"]) {
+    await assert.rejects(runCommand({ ...script(text), maxOutputBytes: 10 }), OutputTooLong);
+  }
+  const noisy = script(`yes | head -c ${MAX_COMMAND_OUTPUT_BYTES} >&2; echo last >&2`);
+  const { code, stderr } = await runCommand({ ...noisy, keepsLastErrors: true });
+  assert.ok(code === 0 && stderr.endsWith("last\n") && stderr.length <= MAX_COMMAND_OUTPUT_BYTES);
 });
 
 Deno.test("a crash of nft names the table of another program that caused it", async () => {

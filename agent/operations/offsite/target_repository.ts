@@ -2,8 +2,8 @@ import { randomBytes } from "node:crypto";
 import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { type CommandRequest, runCommand } from "../../../runtime/lib/command.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type CommandRequest, OutputTooLong, runCommand } from "../../../runtime/lib/command.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
@@ -316,6 +316,7 @@ export class TargetRepository implements AsyncDisposable {
         timeoutMs: Infinity,
         idleMs: RESTIC_IDLE_MS,
         maxOutputBytes: MAX_QUERY_BYTES,
+        keepsLastErrors: true,
         signal: scope.signal,
         onStderr(text) {
           stderr = (stderr + text).slice(-STDERR_LENGTH);
@@ -329,6 +330,9 @@ export class TargetRepository implements AsyncDisposable {
       this.signal.throwIfAborted();
       if (hopeless.signal.aborted) return { isOk: false, stdout: "", stderr };
       if (!(cause instanceof RuntimeError) || cause instanceof OldResticError) throw cause;
+      if (cause instanceof OutputTooLong) {
+        throw targetError(cause.code, { url, reason: reasonOf(cause), cause });
+      }
       const reason = cause.code === "timeout"
         ? "it does not answer in time"
         : "restic is not installed on this node";

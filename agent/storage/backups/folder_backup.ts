@@ -247,6 +247,7 @@ async function markChanged(
     env,
     signal,
     timeoutMs: Infinity,
+    keepsLastErrors: true,
   });
   if (code === 0 || (isLive && code === 1)) return;
   throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);

@@ -162,6 +162,7 @@ export class Restic {
       cwd,
       timeoutMs: Infinity,
       idleMs: RESTIC_IDLE_MS,
+      keepsLastErrors: true,
       signal: scope.signal,
     }).catch((error) => {
       const cause = gateway.broken.reason;

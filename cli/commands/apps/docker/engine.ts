@@ -190,7 +190,7 @@ export class DockerEngine {
 
   /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. */
   async compose(args: readonly string[], signal: AbortSignal): Promise<string> {
-    const limits = { timeoutMs: Infinity, maxOutputBytes: MAX_ANSWER_BYTES, signal };
+    const limits = { timeoutMs: Infinity, maxOutputBytes: MAX_ANSWER_BYTES, keepsLastErrors: true, signal };
     const { code, stdout, stderr } = await runCommand({
       program: "docker",
       args: ["compose", ...args],

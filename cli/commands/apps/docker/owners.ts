@@ -95,7 +95,8 @@ async function firstUnusable({ path, isReadOnly, idMaps }: Tree): Promise<string
   const ranges = (["uid", "gid"] as const).map((kind) => unusableIds(kind, idMaps).join(" "));
   if (!isReadOnly) args.push("-o", "-exec", "perl", "-e", ACL_SCRIPT, "--", ...ranges, "{}", "+");
   // Files that disappear meanwhile make find fail, but it goes on with the others.
-  return (await runCommand({ program: "find", args, timeoutMs: Infinity })).stdout.split("\0")[0];
+  const { stdout } = await runCommand({ program: "find", args, timeoutMs: Infinity, keepsLastErrors: true });
+  return stdout.split("\0")[0];
 }
 
 /** Returns the test of find(1) for the ids that a container of Docker sees above {@linkcode LAST_ID}. */
