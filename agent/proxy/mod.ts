@@ -10,6 +10,7 @@ import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
+import { NAME_SERVER_PORT } from "../../runtime/lib/hosts.ts";
 import { DnsServer } from "./dns/dns_server.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { NameResolver } from "./names/name_resolver.ts";
@@ -49,7 +50,6 @@ export { AccessLogFile } from "./telemetry/access_log_file.ts";
 export { percentileMs, sumByWorkload } from "./telemetry/counters.ts";
 export type * from "./types.ts";
 
-const DNS_PORT = 53;
 const MAX_WORKERS = 64;
 /**
  * Base delay of the exponential backoff before a crashed worker is restarted, milliseconds. The backoff is reset once a worker has
@@ -300,7 +300,7 @@ class Supervisor implements ReplaceableProxy {
     this.#names.set(change);
     if (hostname !== undefined && change.clients && !this.#dns && !this.#closed) {
       const resolve = (container: string, name: string) => this.#names.resolve(container, name);
-      this.#dns = new DnsServer({ hostname, port: DNS_PORT, resolve, log });
+      this.#dns = new DnsServer({ hostname, port: NAME_SERVER_PORT, resolve, log });
       this.#dns.start();
     }
     return Promise.resolve();

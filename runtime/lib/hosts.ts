@@ -27,3 +27,6 @@ export function isHostName(text: string): boolean {
   if (text.length > 253 || /^[0-9.]+$/.test(text)) return false;
   return text.split(".").every((label) => /^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/.test(label));
 }
+
+/** Port of the sockets of a node's name server; see runtime/network/egress/name_server.ts. It is unassigned, and needs a privilege. */
+export const NAME_SERVER_PORT = 60;

@@ -10,6 +10,7 @@ import {
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
 import { clusterNetworkSets, networkOf } from "./egress/cluster_networks.ts";
 import { internetOnlyChain } from "./egress/internet_only.ts";
+import { nameServerChains } from "./egress/name_server.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
@@ -96,6 +97,7 @@ export interface RulesetOptions {
  * - A connection for which the machine has no route is reset, so that the client tries the other IP version at once. The kernel's own
  *   ICMP errors are limited to one per second.
  * - Chains of the type `nat` see only the first packet of a connection, and none that another one has translated.
+ * - Queries to the gateway are translated to that same address, so that Docker cannot send them to a container that publishes port 53.
  * - Only the translation of virtual addresses finds that a connection is to a real host in their network. It is then filtered again.
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
@@ -187,9 +189,9 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
   }
   chain docker_resolver {
     type nat hook prerouting priority dstnat - 5; policy accept;
-    ip daddr ${DOCKER_RESOLVER} iifname @veths meta l4proto { tcp, udp } th dport 53 dnat ip to ${subnet.gateway}
+    iifname @veths ${toDns} dnat ip to ${subnet.gateway}
   }
-  chain untranslated {
+${nameServerChains(subnet.gateway)}  chain untranslated {
     type nat hook prerouting priority dstnat + 10; policy accept;
     ${toVirtual} iifname @veths goto rejected
     iifname @veths fib daddr . mark oif missing fib daddr type != local goto rejected

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { NAME_SERVER_PORT } from "../../../runtime/lib/hosts.ts";
 import { serve, Site } from "../../../runtime/network/testing.ts";
 import { until } from "../../../tests/support/until.ts";
 import { MemberNames } from "../../proxy/names/member_names.ts";
@@ -13,6 +14,10 @@ const NAME_SERVER = `
   import { silentLog } from "${import.meta.resolve("../../../runtime/lib/log.ts")}";
   const proxy = await openProxy({ bindHosts: [], workers: 1, nameServer: Deno.args[0], log: silentLog });
   await proxy.setNames(JSON.parse(Deno.args[1]));`;
+
+const BIND_UDP_53 = 'import socket; socket.socket(type=socket.SOCK_DGRAM).bind(("", 53))';
+const PUBLISH_53 = `table ip other { chain publish { type nat hook prerouting priority dstnat;
+  fib daddr type local meta l4proto { tcp, udp } th dport 53 dnat to 192.0.2.53; }; }`;
 
 /** Does with c-ares what tests/support/lookup.c does. */
 const ARES = `
@@ -85,7 +90,15 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   ]);
   const source = new URL("../../../tests/support/lookup.c", import.meta.url).pathname;
   for (const compiler of ["gcc", "musl-gcc"]) await run([compiler, "-o", `${dir}/${compiler}`, source]);
-  await until("the name server listens", async () => (await run(["ss", "-Hltn"])).join().includes(":53"));
+  await until(
+    "the name server listens",
+    async () => (await run(["ss", "-Hltn"])).join().includes(`:${NAME_SERVER_PORT}`),
+  );
+
+  // All lookups work although, as with Docker, another program has port 53 on all addresses and translates its packets.
+  stack.use(await serve(host.netnsPath, 53));
+  await run(["/usr/bin/python3", "-c", BIND_UDP_53]);
+  await run(["nft", PUBLISH_53]);
 
   const resolvers = {
     glibc: [`${dir}/gcc`],

@@ -101,7 +101,7 @@ export class DnsServer implements AsyncDisposable {
 
   /**
    * Opens the UDP and TCP port. If that fails, logs the reason and retries until disposal. Beside a server that listens on all addresses,
-   * such as dnsmasq, only the UDP port can be opened.
+   * only the UDP port can be opened.
    */
   start(): void {
     const { hostname, port, log } = this.#options;
@@ -133,7 +133,7 @@ export class DnsServer implements AsyncDisposable {
     return [this.#queries, this.#forwarded, this.#connections].some((counts) => !counts.isEmpty);
   }
 
-  /** Sets whether a successor may open the UDP port, which then gets all queries. Beside dnsmasq, the port stays shared. */
+  /** Sets whether a successor may open the UDP port, which then gets all queries. Beside a server on all addresses, the port stays shared. */
   share(isShared: boolean): void {
     if (this.#udp !== undefined && (isShared || this.#tcp !== undefined)) {
       shareUdpPort(this.#options, isShared);

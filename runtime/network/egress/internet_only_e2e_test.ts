@@ -3,6 +3,7 @@ import { execFile } from "node:child_process";
 import { promisify } from "node:util";
 import { nat64Of } from "../ipv6/addresses.ts";
 import { DOCKER_RESOLVER } from "../docker_resolver.ts";
+import { NAME_SERVER_PORT } from "../../lib/hosts.ts";
 import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "../testing.ts";
 
 /** Answers on the TCP ports in its arguments, at all addresses. */
@@ -69,7 +70,7 @@ Deno.test("an internet-only container reaches no private address, node or worklo
   const box = await networks.attach(site.id("box"), { rules: { isInternetOnly: true, isInternal: true } });
   await Promise.all([
     serve(outside.netnsPath, 80, 53),
-    serve(host.netnsPath, 53, PROXY, ALLOWED),
+    serve(host.netnsPath, NAME_SERVER_PORT, PROXY, ALLOWED),
     serve(ordinary.netnsPath, 80),
     serve(box.netnsPath, 80),
   ]);

@@ -6,6 +6,7 @@
 import { adviceFor } from "../../../../runtime/network/firewall/advice.ts";
 import { type Block, CERTAINTIES } from "../../../../runtime/network/firewall/blocks.ts";
 import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
+import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
@@ -192,7 +193,7 @@ function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | 
     case "names":
       return inside(
         "its name server does not answer workloads",
-        `see its agent's log, and what else uses port 53`,
+        `see its agent's log, and what else uses port ${NAME_SERVER_PORT}`,
       );
     case "services":
       return inside("its workloads cannot reach each other");
