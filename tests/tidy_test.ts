@@ -59,6 +59,7 @@ const WINGS: Record<string, readonly string[]> = {
     "connectivity",
     "admin",
     "backup_files",
+    "purge",
     "offsite",
     "trial",
     "settings",

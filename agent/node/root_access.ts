@@ -13,6 +13,7 @@ import {
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { CoverConsent } from "../../runtime/covers/consent.ts";
 import { leadsTo, mountsOfCover } from "../../runtime/covers/layers.ts";
+import { deleteOldDirectory, findOldDirectories } from "../../runtime/covers/old_directories.ts";
 import { CoverTransitions, type Remains } from "../../runtime/covers/transitions.ts";
 import { type Cover, CoverStore, type VolumeAtPath } from "../../runtime/covers/cover_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
@@ -24,11 +25,11 @@ import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { CoverMounts } from "../../runtime/covers/mod.ts";
 
-export { allowCommand, entryFor, PlainCopy, subjectOf };
+export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
 export type { Cover, Destination };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
-export { packFiles } from "../../runtime/volumes/file_tools.ts";
+export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
 
 /**
  * What root on a node can do without its agent: look at any folder, begin and end covered folders, and change the allowlist as `node allow` does. The
@@ -187,6 +188,11 @@ export class RootAccess {
   /** Opens the copy that makes a plain folder or file of a volume. */
   plainCopy(destination: Destination): Promise<PlainCopy> {
     return PlainCopy.open(destination, this.#covers);
+  }
+
+  /** See {@linkcode findOldDirectories}. */
+  oldDirectories(convertedPaths: readonly string[]): Promise<string[]> {
+    return findOldDirectories(this.application, { store: this.#covers, convertedPaths });
   }
 
   /** Ends a covered folder, so that its path is gone. See {@linkcode CoverTransitions.end}. */

@@ -3,11 +3,13 @@
  * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
  * connectivity/ tests the network with real packets, and history/ remembers events and incidents. backup_files/ reads
  * single files of backups, and trial/ starts a container for `install` and `check`. settings/ stores the settings that hold on all nodes.
+ * purge/ deletes an application with all its data.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
+import { SecretRecords } from "../cluster/secrets/secret_records.ts";
 import type { DomainNetwork } from "../network/certificates/domain_check.ts";
 import type { NetworkWing } from "../network/mod.ts";
 import type { PublishedPorts } from "../network/ports/mod.ts";
@@ -28,6 +30,7 @@ import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
 import type { Offsite } from "./offsite/offsite.ts";
+import { openPurge } from "./purge/mod.ts";
 import { openRemoval } from "./removal/mod.ts";
 import { Settings } from "./settings/mod.ts";
 
@@ -69,7 +72,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
       ],
     }),
   );
-  const { offsite } = stack.add(openOffsite({
+  const { offsite, deleteApplication } = stack.add(openOffsite({
     config,
     nodeId,
     cluster,
@@ -87,6 +90,19 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     log,
   }));
   const { backupRecords, restorer } = backups;
+  stack.add(openPurge({
+    nodeId,
+    core: cluster.core,
+    recordSync: cluster.recordSync,
+    apps,
+    registers,
+    backupRecords,
+    repositories: backups.repositories,
+    folders: placement.folders,
+    schedules: desired.schedules,
+    secrets: new SecretRecords(records),
+    deleteOffsite: deleteApplication,
+  }));
   stack.add(
     serveBackupFiles({
       apps: apps.store,
@@ -148,6 +164,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     apps: desired.apps,
     appStates: apps.states,
     appHomes: apps.homes,
+    inventory: apps.inventory,
     certificates: options.network.certificates,
     schedules: desired.schedules,
     engine,

@@ -15,9 +15,10 @@ import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
 import type { HomeRecords } from "../../storage/volumes/home_records.ts";
-import { absenceFinding, formerHomeFinding, homeFindings } from "./core/home_findings.ts";
+import { absenceFinding, formerHomeFinding, homeFindings, keptDataFinding } from "./core/home_findings.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -96,6 +97,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   probed: Pick<ProbedFindings, "set" | "needsTrials">;
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
+  inventory: Pick<AppInventory, "down">;
   appHomes: Pick<AppHomes, "of" | "absences">;
   homes: Pick<HomeRecords, "nodes" | "former">;
   core: Pick<ClusterCore, "list">;
@@ -141,6 +143,7 @@ export class ClusterCheck {
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...this.#problems(snapshot, { applications, domains }),
+      ...Array.from(this.#options.inventory.down(), ([name, volumes]) => keptDataFinding(name, volumes)),
       ...omissions,
       ...sampling,
     ].sort(compareFindings);
@@ -201,6 +204,9 @@ export class ClusterCheck {
     const applications = appStates.list(name);
     const down = downFindings(applications, named);
     const folders = this.#homeFindings(name);
+    const keptData = apps.names.has(name) ? undefined : this.#options.inventory.down().get(name);
+    // Whoever asks about one application expects it to run.
+    if (keptData !== undefined) folders.unshift({ ...keptDataFinding(name, keptData), status: "warning" });
     if (workloads.length + down.length + folders.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
         "not-found",

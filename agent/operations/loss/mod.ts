@@ -15,6 +15,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
 import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
+import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { NodeBackups } from "../../storage/backups/mod.ts";
@@ -68,6 +69,7 @@ export interface LossOptions {
   apps: AppStore;
   appStates: AppStates;
   appHomes: AppHomes;
+  inventory: AppInventory;
   engine: ContainerEngine;
   images: Images;
   manager: WorkloadManager;
@@ -141,6 +143,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     apps,
     appStates: options.appStates,
     appHomes: options.appHomes,
+    inventory: options.inventory,
     homes: registers.records.homes,
     core,
     policies,
@@ -153,6 +156,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
   });
   const list = new FindingList({ check, probed, log });
   const loss = new NodeLoss({
+    inventory: options.inventory,
     nodeId,
     nodeName,
     snapshots,

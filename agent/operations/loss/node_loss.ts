@@ -24,6 +24,7 @@ import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
+import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
@@ -63,6 +64,7 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
   nodeName: string;
   volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
   snapshots: Snapshots;
+  inventory: Pick<AppInventory, "down">;
   core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
   driver: Pick<CoreDriver, "tombstone">;
   membership: Pick<SerfMember, "participants" | "serf">;
@@ -122,6 +124,7 @@ export class NodeLoss {
       signal,
     );
     await addCopyReports(snapshot, { ...this.#options, signal });
+    snapshot.downApplications = this.#options.inventory.down();
     const plan = planLoss(snapshot, names);
     // Nobody was asked for the moves of a node whose failure was detected only meanwhile.
     const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");

@@ -27,6 +27,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { deleteFromBackups, type Deletion } from "./deletion.ts";
 import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
@@ -91,6 +92,24 @@ export class Coordinator implements AsyncDisposable {
   async backUp(signal?: AbortSignal): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", () => this.#attempt(scope.signal), scope);
+  }
+
+  /** Deletes the data of an application from all backups, after the backup in progress. Throws the errors of the target. */
+  async deleteApplication(deletion: Deletion, signal: AbortSignal): Promise<void> {
+    const { dir, containerdNamespace, offsiteRecords } = this.#options;
+    const action = `delete the offsite backups of "${deletion.application}"`;
+    using scope = new AbortScope([signal, this.#closing.signal]);
+    await this.#lock.run("", async () => {
+      offsiteRecords.requireConfirmed(action);
+      const settings = offsiteRecords.required(action);
+      await using repository = await TargetRepository.open(settings.target, {
+        dir,
+        containerdNamespace,
+        signal: scope.signal,
+      });
+      await claimTarget(repository, { ownership: settings, snapshots: await repository.list() });
+      await deleteFromBackups(repository, deletion);
+    }, scope);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

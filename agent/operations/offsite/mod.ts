@@ -28,6 +28,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { Coordinator } from "./coordinator.ts";
+import type { DeleteApplication } from "./deletion.ts";
 import { Offsite } from "./offsite.ts";
 import { OffsiteRecords } from "./offsite_records.ts";
 import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
@@ -59,7 +60,7 @@ export interface NodeOffsiteOptions {
 /** Opens offsite backups. Their start removes what an earlier run of the agent has left, and begins the periodic backups. */
 export function openOffsite(
   options: NodeOffsiteOptions,
-): Feature & { offsite: Offsite; offsiteRecords: OffsiteRecords } {
+): Feature & { offsite: Offsite; offsiteRecords: OffsiteRecords; deleteApplication: DeleteApplication } {
   const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
     options;
   const { placer, scheduleClock, log } = options;
@@ -143,6 +144,11 @@ export function openOffsite(
   return {
     offsite,
     offsiteRecords,
+    deleteApplication: async (deletion, signal) => {
+      const to = coordinator.nodeId;
+      if (to === nodeId) return await coordinator.deleteApplication(deletion, signal);
+      await client(to).deleteApplication(deletion, { signal, timeoutMs: NO_TIMEOUT });
+    },
     clientApis: [clientApi(OffsiteService, {
       methods: offsiteService({
         nodeId,

@@ -23,7 +23,7 @@ export interface OffsiteServiceOptions {
   offsiteRecords: OffsiteRecords;
   /** See `UnprotectedPath`. */
   unprotected: () => { application: string; path: string }[];
-  coordinator: Pick<Coordinator, "nodeId" | "backUp">;
+  coordinator: Pick<Coordinator, "nodeId" | "backUp" | "deleteApplication">;
   recovery: Pick<Recovery, "run">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -42,6 +42,11 @@ export function offsiteNodeService(
     async coordinate(_request, context) {
       await recordSync.catchUpAll(callerOf(context).nodeId);
       return summaryOf(await coordinator.backUp(context.signal));
+    },
+    async deleteApplication(request, context) {
+      await recordSync.catchUpAll(callerOf(context).nodeId);
+      await coordinator.deleteApplication(request, context.signal);
+      return {};
     },
     async *stage(orders, context) {
       await recordSync.catchUpAll(callerOf(context).nodeId);

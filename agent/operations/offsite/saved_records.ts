@@ -77,6 +77,12 @@ export function applicationOfRoot(
   }
 }
 
+/** Reports whether a record of a backup describes an application. Its secrets and schedules have keys of their own. */
+export function isRecordOf(application: string, { key }: SavedRecord): boolean {
+  const [kind, owner] = key.split("/");
+  return owner === application && /^(app|app-.+|content)$/.test(kind);
+}
+
 /**
  * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services in the order of their
  * dependencies. Applications and settings that exist already are left as they are. Returns the names of all.

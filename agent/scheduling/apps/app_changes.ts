@@ -18,6 +18,7 @@ import {
   type ServiceRelease,
   type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { DockerMigrationSchema } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import {
   type MountChoice,
   type MountSources,
@@ -766,6 +767,13 @@ export class AppChanges {
       await store.putFolders(name, {
         ...moved,
         claims: claimsToStore(name, { ...this.#options, next: revision }),
+        dockerMigration: options.takeOver?.isLocal
+          ? create(DockerMigrationSchema, {
+            node: this.#options.nodeName,
+            nodeId,
+            atMs: this.#options.nowMs(),
+          })
+          : moved.dockerMigration,
       });
       await homes.assign(name, home);
       const byMinority = !core.hasMajority;

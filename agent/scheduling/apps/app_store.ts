@@ -501,6 +501,11 @@ export class AppStore
     await this.#records.remove(`${APP}${name}`);
   }
 
+  /** Deletes the host names and the versions of images that a removed application has left for its next deployment. */
+  async forgetRemoved(name: string): Promise<void> {
+    for (const prefix of [HOSTNAMES, VERSIONS_PREFIX]) await this.#records.remove(prefix + name);
+  }
+
   /** Returns the host names that the slots of an application have inherited, also after its removal. */
   hostnames(name: string): InheritedNames {
     const value = this.#records.get(`${HOSTNAMES}${name}`)?.value;

@@ -129,6 +129,8 @@ export interface Apps extends Feature {
   replicaBackups: ReplicaBackups;
   volumes: AppVolumes;
   inventory: AppInventory;
+  locks: AppLocks;
+  calls: WorkloadCalls;
   urls: AppUrls;
   states: AppStates;
   homes: AppHomes;
@@ -159,6 +161,8 @@ export function openApps(options: AppsOptions): Apps {
   const nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const inventory = new AppInventory({
+    nodeId,
+    nodeName,
     store,
     core,
     enrolled,
@@ -355,6 +359,8 @@ export function openApps(options: AppsOptions): Apps {
     replicaBackups,
     volumes: appVolumes,
     inventory,
+    locks: appLocks,
+    calls: workloadCalls,
     urls,
     states: appStates,
     homes,

@@ -99,6 +99,14 @@ export class FolderRecords {
     };
   }
 
+  /** Forgets on which nodes an application or workload has used its pinned directories. */
+  async forget(owner: string): Promise<void> {
+    const { records } = this.#options;
+    for (const { key, value } of records.list(PREFIX)) {
+      if (fromBinary(FolderRecordSchema, value!).owner === owner) await records.remove(key);
+    }
+  }
+
   async #evict(added: string): Promise<void> {
     const { records, exists } = this.#options;
     const all = records.list(PREFIX);

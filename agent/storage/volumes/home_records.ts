@@ -170,6 +170,13 @@ export class HomeRecords {
     });
   }
 
+  /** Deletes what nodes that were declared lost have published about the managed directories of an application. */
+  async forgetLost(application: string): Promise<void> {
+    for (const { nodeId, isLost } of this.#ranked(`${application}@`)) {
+      if (isLost) await this.#options.records.remove(`${PREFIX}${application}@${nodeId}`);
+    }
+  }
+
   /** Stores the state of an application's return to this node. */
   async setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
     const { nodeId, records } = this.#options;

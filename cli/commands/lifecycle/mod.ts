@@ -70,8 +70,26 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   )
     .addOption(switchOption("-v, --volumes", "also delete its volumes; of a service only the anonymous ones"))
     .addOption(switchOption("-s, --stop", "also remove services that run"))
-    .addOption(switchOption("-f, --force", "do not ask before services are removed"))
-    .action(async (ids, options) => finish(await (await import("./rm.ts")).rm(ids, options, io)));
+    .addOption(switchOption("-f, --force", "do not ask before services or data are removed"))
+    .addOption(
+      onlyFlag(
+        new Option("--purge", "delete an application with all its data and backups").conflicts([
+          "json",
+          "id",
+        ]),
+      ),
+    )
+    .addOption(
+      onlyFlag(new Option("--offsite", "with --purge: also delete its data from the offsite backups")),
+    )
+    .addOption(onlyFlag(new Option("-y, --yes", "the same as --force")))
+    .action(async (ids, { yes, ...given }) => {
+      const options = { ...given, force: given.force ?? yes };
+      const run = options.purge || options.offsite
+        ? (await import("../purge/mod.ts")).purge
+        : (await import("./rm.ts")).rm;
+      finish(await run(ids, options, io));
+    });
 }
 
 function targetCommand(parent: Command, name: string) {

@@ -1,3 +1,4 @@
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import {
   type Volume,
@@ -29,6 +30,7 @@ import {
   withoutSubject,
 } from "../../../runtime/lib/wording/repeats.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
+import { isOfCoveredFolder } from "../../../runtime/volumes/generated_names.ts";
 import { findVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
@@ -82,6 +84,7 @@ export async function volumeRemove(
   const api = connectApi(options, io);
   let code: number = exitCode.ok;
   for (const name of names) {
+    const note = backups ? undefined : await oldDirectoryNote(name, api);
     const removal = backups
       ? api.client(BackupService).removeAll({ volume: name }, { timeoutMs: 0 })
       : api.client(VolumeService).remove({ name, node, lost }, { timeoutMs: 0 });
@@ -94,8 +97,23 @@ export async function volumeRemove(
       continue;
     }
     await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+    if (note !== undefined) await io.err(formatLines([note]));
   }
   return code;
+}
+
+/** Returns the note that the old directory of a managed directory outlives its volume; undefined if there is none. */
+async function oldDirectoryNote(volume: string, api: Api): Promise<string | undefined> {
+  if (!isOfCoveredFolder(volume)) return undefined;
+  const [application] = volume.split(".");
+  // The removal reports a failing agent or a missing permission.
+  const { home } = await api.client(AppService).getFolders({ application }).catch(() => ({
+    home: undefined,
+  }));
+  const { path, original } = home?.folders.find(({ folder }) => folder!.volume === volume)?.folder ?? {};
+  if (!original) return undefined;
+  return `note: the old directory of ${path} stays at ${original} on ${home!.node}. ` +
+    `"hypercore remove --purge ${application}" deletes it, together with all other data of "${application}"`;
 }
 
 /** Runs `hypercore volume acknowledge NAME`. */

@@ -1,4 +1,5 @@
 import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { homeFolderText } from "../../../spec/home/home_text.ts";
 import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
 import type { Finding } from "./finding.ts";
@@ -27,6 +28,19 @@ export function formerHomeFinding({ application, node, folders }: CoveringNode):
     } fails there`,
     remedy: `as root on ${node}, "hypercore checkout ${application} FOLDER" takes the project back, and ` +
       `"hypercore volume remove ${folders[0].path}" releases that path and deletes no data`,
+  };
+}
+
+/** Returns the finding about an application that is down and still has volumes. That is what `down` is for, so it is no warning. */
+export function keptDataFinding(application: string, volumes: readonly InventoryVolume[]): Finding {
+  const places = volumes.map(({ name, directory, node }) => `${directory || name} on ${node!.name}`);
+  return {
+    status: "ok",
+    topic: "data",
+    subject: application,
+    text: `it is not deployed, and keeps its data: ${someOf(places)}`,
+    remedy:
+      `"hypercore up" in its directory starts it, and "hypercore remove --purge ${application}" deletes all its data`,
   };
 }
 

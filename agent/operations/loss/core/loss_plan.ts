@@ -122,12 +122,23 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
           : mirrorWarnings(volume, outvoted)
       ),
       ...groups.flatMap(groupWarnings),
+      ...downApplicationWarnings(snapshot, lost),
       ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application }) =>
         `${application} loses its home; for a new one, run "hypercore checkout ${application} FOLDER" as root on a node`
       ),
       ...lowered.map(({ register, count }) => loweredWarning(register, count)),
     ],
   };
+}
+
+/** Names the owners of lost volumes that no workload mounts, so that nobody takes such a volume for a leftover. */
+function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly VolumePlan[]): string[] {
+  return [...downApplications ?? []].flatMap(([application, volumes]) => {
+    const affected = volumes.filter(({ id }) => lost.some(({ register }) => register.id === id));
+    if (affected.length === 0) return [];
+    const names = someOf(affected.map(({ name }) => name));
+    return `the application "${application}" is down, and its next "hypercore up" gets what this plan leaves of ${names}`;
+  });
 }
 
 /** Reports whether the data of a volume is given up without a replacement. */

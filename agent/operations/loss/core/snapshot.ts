@@ -37,6 +37,8 @@ export interface Snapshot {
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Set if a forecast must do without probes. It then assumes that the nodes have the images, and this node's `--quorum`. */
   unprobed?: { needsNoMajority: boolean };
+  /** The volumes of the applications that are down, by application; absent unless a plan needs them. */
+  downApplications?: ReadonlyMap<string, readonly { id: string; name: string }[]>;
   /** The homes of applications; none if absent. */
   homes?: readonly Pick<Home, "application" | "nodeId" | "isLost" | "groups">[];
 }

@@ -6,6 +6,10 @@
 
 import { create } from "@bufbuild/protobuf";
 import {
+  type DockerMigration,
+  DockerMigrationSchema,
+  type DockerRemains,
+  DockerRemainsSchema,
   type Inventory,
   type InventoryNode,
   InventoryNodeSchema,
@@ -20,6 +24,7 @@ import { isNamedAfter, isWithin, ownerByName, setAsideFrom } from "../../../../r
 import type { EnrolledNodes } from "../../../cluster/members/enrolled_nodes.ts";
 import type { SecretRecords } from "../../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { isPurgeable } from "../../../spec/purge.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
@@ -32,12 +37,14 @@ import { claimsOf, type ClaimSources } from "./claims.ts";
 import { isScheduleOf, OtherUsers, type UserSources } from "./other_users.ts";
 
 export interface AppInventoryOptions {
+  nodeId: string;
+  nodeName: string;
   store: ClaimSources["store"] & UserSources["store"] & Pick<AppStore, "record" | "isKnown">;
   core: UserSources["core"] & Pick<ClusterCore, "unreachable">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   appVolumes: Pick<AppVolumes, "used">;
   volumeRecords: Pick<VolumeRecords, "registers" | "homes">;
-  backupRecords: Pick<BackupRecords, "places" | "hasKey">;
+  backupRecords: Pick<BackupRecords, "places" | "hasKey" | "hasOffsiteTarget">;
   folders: Pick<FolderRecords, "uses">;
   secrets: Pick<SecretRecords, "list">;
   schedules: Pick<ScheduleRecords, "list">;
@@ -53,9 +60,9 @@ export class AppInventory {
 
   /** Returns the whole inventory. It reads the current revisions of all applications, to find the other users of volumes and secrets. */
   of(application: string): Inventory {
-    const { store, core, secrets, volumeRecords: { homes }, enrolled } = this.#options;
+    const { store, core, secrets, backupRecords, nodeId, nodeName } = this.#options;
     const all = this.#options.schedules.list();
-    const schedules = all.filter((schedule) => isScheduleOf(application, schedule));
+    const schedules = all.filter((schedule) => isScheduleOf(application, schedule.request));
     const others = new OtherUsers(application, {
       store,
       core,
@@ -70,8 +77,6 @@ export class AppInventory {
       const otherUsers = volume.state === "deleted" ? [] : others.ofVolume(volume.name, directories);
       return { ...volume, otherUsers };
     });
-    const home = homes.assigned(application);
-    const hasDockerNode = home?.isMovedIn && !enrolled.isDenied(home.nodeId);
     return create(InventorySchema, {
       isDeployed: store.record(application) !== undefined,
       volumes,
@@ -80,8 +85,33 @@ export class AppInventory {
       secrets: secrets.list().filter(({ name }) => isNamedAfter(application, name))
         .map(({ name }) => ({ name, otherUsers: others.ofSecret(name) })),
       schedules: schedules.map(({ id, request }) => ({ id, name: request.name })),
-      dockerNode: hasDockerNode ? this.#node(home.nodeId, home.node) : undefined,
+      docker: this.#dockerRemains(application),
+      convertedPaths: this.#convertedPaths(application),
+      calledNode: this.#node(nodeId, nodeName),
+      hasOffsiteTarget: backupRecords.hasOffsiteTarget,
     });
+  }
+
+  /** Returns the applications that are down, each with the existing volumes that only it uses. Omits applications without such volumes. */
+  down(): Map<string, InventoryVolume[]> {
+    const { store, volumeRecords } = this.#options;
+    const namesakes = volumeRecords.registers().map(({ name }) => ownerByName(name));
+    const names = [...new Set([...namesakes, ...store.allFolders().keys()])]
+      .filter((name) => !store.names.has(name) && store.isKnown(name));
+    const isData = (volume: InventoryVolume) => volume.state !== "deleted" && isPurgeable(volume);
+    const entries = names.sort().filter((name) => this.volumes(name).some(isData))
+      .map((name) => [name, this.of(name).volumes.filter(isData)] as const);
+    return new Map(entries.filter(([, volumes]) => volumes.length > 0));
+  }
+
+  /** Returns the latest migration of an application from Docker; undefined if there was none. */
+  migration(application: string): DockerMigration | undefined {
+    const { store, volumeRecords } = this.#options;
+    const stored = store.folders(application).dockerMigration;
+    const home = volumeRecords.homes.assigned(application);
+    if (stored !== undefined || !home?.isMovedIn) return stored;
+    // Version 0.4.0 recorded only that the node became the home node, which the first migration caused.
+    return create(DockerMigrationSchema, { node: home.node, nodeId: home.nodeId, atMs: home.askedAtMs });
   }
 
   /**
@@ -145,11 +175,48 @@ export class AppInventory {
     );
   }
 
+  #dockerRemains(application: string): DockerRemains | undefined {
+    const { store, enrolled } = this.#options;
+    const migration = this.migration(application);
+    if (migration === undefined || enrolled.isDenied(migration.nodeId)) return undefined;
+    const { origins, outdated } = store.folders(application);
+    const { externalVolumes } = claimsOf(application, this.#options);
+    const copied = origins.filter(({ dockerVolume, isIncomplete }) => dockerVolume !== "" && !isIncomplete);
+    const shared = origins.filter(({ volume, isShared }) => isShared || externalVolumes.includes(volume));
+    return create(DockerRemainsSchema, {
+      node: this.#node(migration.nodeId, migration.node),
+      migratedAtMs: migration.atMs,
+      copiedVolumes: copied.map(({ dockerVolume }) => dockerVolume),
+      sharedVolumes: [...externalVolumes, ...shared.map(({ dockerVolume }) => dockerVolume)],
+      isMigratedBack: Object.keys(outdated).length > 0,
+    });
+  }
+
+  #convertedPaths(application: string): { node: string; path: string }[] {
+    const { store } = this.#options;
+    const ofOthers = [...store.allFolders()].flatMap(([name, { volumes }]) =>
+      name === application ? [] : volumes
+    );
+    return store.folders(application).volumes
+      .filter(({ node, path }) => !ofOthers.some((other) => other.node === node && other.path === path))
+      .map(({ node, path }) => ({ node, path }));
+  }
+
   #plainDirectories(application: string, managed: readonly ManagedDirectory[]) {
-    const uses = this.#options.folders.uses().filter(({ owner }) => owner === application);
-    const all = uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path })));
+    const { store, folders } = this.#options;
+    const { home, volumes, outdated } = store.folders(application);
+    const uses = folders.uses().filter(({ owner }) => owner === application);
+    const all = [
+      ...home === undefined ? [] : [{ node: home.node, path: home.folder }],
+      ...uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path }))),
+    ];
+    // A migration back to Docker makes a managed directory a plain one again.
+    const converted = [
+      ...volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume)),
+      ...managed.map(({ node, path }) => ({ node: node!.name, path })),
+    ];
     const plain = all.filter(({ node, path }) =>
-      !managed.some((directory) => directory.node!.name === node && isWithin(path, directory.path))
+      !converted.some((directory) => directory.node === node && isWithin(path, directory.path))
     );
     return [...new Map(plain.map((each) => [`${each.node}:${each.path}`, each])).values()];
   }

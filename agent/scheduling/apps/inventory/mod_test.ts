@@ -24,6 +24,8 @@ class Records {
   readonly secrets: string[] = [];
   readonly schedules: Request[] = [];
   readonly options = fake<AppInventoryOptions>({
+    nodeId: "n1",
+    nodeName: "n1",
     store: {
       names: this.deployed,
       record: (name: string) => this.deployed.has(name) ? {} : undefined,
@@ -40,7 +42,11 @@ class Records {
       registers: () => this.volumes,
       homes: { of() {}, former: () => [], assigned() {} },
     },
-    backupRecords: { places: () => [], hasKey: (id: string) => this.backedUp.has(id) },
+    backupRecords: {
+      places: () => [],
+      hasOffsiteTarget: false,
+      hasKey: (id: string) => this.backedUp.has(id),
+    },
     folders: { uses: () => [] },
     secrets: { list: () => this.secrets.map((name) => ({ name })) },
     schedules: {

@@ -52,7 +52,7 @@ export class OtherUsers {
     });
     const workloads = core.list().flatMap(({ nodeName, workload: { id, sourceRequest: request } }) => {
       const owner = request && owningApplication(request);
-      if (request === undefined || owner === application) return [];
+      if (request === undefined || owner === application || isScheduledRunOf(application, request)) return [];
       return useOf(owner ? `application "${owner}"` : `workload "${request.name || id}"`, request, nodeName);
     });
     const scheduled = schedules.map(({ id, request }) => useOf(`schedule "${request.name || id}"`, request));
@@ -80,9 +80,14 @@ export class OtherUsers {
 }
 
 /** Reports whether a schedule belongs to an application: it uses volumes, networks or secrets, and all of them are named after that application. */
-export function isScheduleOf(application: string, { request }: Schedule): boolean {
+export function isScheduleOf(application: string, request: VmSpawnRequest): boolean {
   const used = [...requestedVolumes(request), ...request.networks, ...requestedSecrets(request)];
   return used.length > 0 && used.every((name) => isNamedAfter(application, name));
+}
+
+/** Reports whether a workload was started by a schedule of an application. The schedule need not exist any more. */
+export function isScheduledRunOf(application: string, request: VmSpawnRequest): boolean {
+  return Boolean(request.job?.scheduleId) && isScheduleOf(application, request);
 }
 
 function useOf(user: string, request: VmSpawnRequest, node?: string): Use {

@@ -2,15 +2,15 @@
 // @generated from file hypercore/v1/inventory.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/inventory.proto.
  */
 export const file_hypercore_v1_inventory: GenFile = /*@__PURE__*/
-  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi1gIKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEjAKC2RvY2tlcl9ub2RlGAcgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUiPwoNSW52ZW50b3J5Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhQKDGlzX3JlYWNoYWJsZRgDIAEoCCLIAgoPSW52ZW50b3J5Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDQoFc3RhdGUYAyABKAkSFQoNY3JlYXRlZF9hdF9tcxgEIAEoARIpCgRub2RlGAUgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSMQoMbWlycm9yX25vZGVzGAYgAygLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSMQoMYmFja3VwX25vZGVzGAcgAygLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSEAoIaXNfb3duZWQYCCABKAgSEwoLb3RoZXJfdXNlcnMYCSADKAkSEQoJZGlyZWN0b3J5GAogASgJEhUKDWRvY2tlcl92b2x1bWUYCyABKAkSEwoLaXNfb3V0ZGF0ZWQYDCABKAgijQEKEE1hbmFnZWREaXJlY3RvcnkSKQoEbm9kZRgBIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEgwKBHBhdGgYAiABKAkSDgoGdm9sdW1lGAMgASgJEhUKDW9sZF9kaXJlY3RvcnkYBCABKAkSGQoRaXNfb25fZm9ybWVyX2hvbWUYBSABKAgiJgoISG9zdFBhdGgSDAoEbm9kZRgBIAEoCRIMCgRwYXRoGAIgASgJIjQKD0ludmVudG9yeVNlY3JldBIMCgRuYW1lGAEgASgJEhMKC290aGVyX3VzZXJzGAIgAygJIi0KEUludmVudG9yeVNjaGVkdWxlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkiZAoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkiKgoTR2V0SW52ZW50b3J5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCWIGcHJvdG8z");
+  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi0AMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCCKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCI/Cg9Eb2NrZXJNaWdyYXRpb24SDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg0KBWF0X21zGAMgASgBIj8KDUludmVudG9yeU5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIUCgxpc19yZWFjaGFibGUYAyABKAgiyAIKD0ludmVudG9yeVZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEg0KBXN0YXRlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAESKQoEbm9kZRgFIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEjEKDG1pcnJvcl9ub2RlcxgGIAMoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEjEKDGJhY2t1cF9ub2RlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhAKCGlzX293bmVkGAggASgIEhMKC290aGVyX3VzZXJzGAkgAygJEhEKCWRpcmVjdG9yeRgKIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAsgASgJEhMKC2lzX291dGRhdGVkGAwgASgIIo0BChBNYW5hZ2VkRGlyZWN0b3J5EikKBG5vZGUYASABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIMCgRwYXRoGAIgASgJEg4KBnZvbHVtZRgDIAEoCRIVCg1vbGRfZGlyZWN0b3J5GAQgASgJEhkKEWlzX29uX2Zvcm1lcl9ob21lGAUgASgIIiYKCEhvc3RQYXRoEgwKBG5vZGUYASABKAkSDAoEcGF0aBgCIAEoCSI0Cg9JbnZlbnRvcnlTZWNyZXQSDAoEbmFtZRgBIAEoCRITCgtvdGhlcl91c2VycxgCIAMoCSItChFJbnZlbnRvcnlTY2hlZHVsZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJImQKCUFwcENsYWltcxIPCgd2b2x1bWVzGAEgAygJEhgKEGV4dGVybmFsX3ZvbHVtZXMYAiADKAkSGwoTZGVjbGFyZWRfdm9sdW1lX2lkcxgDIAMoCRIPCgdzZWNyZXRzGAQgAygJIioKE0dldEludmVudG9yeVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkihgEKDFB1cmdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRISCgp2b2x1bWVfaWRzGAIgAygJEg8KB3NlY3JldHMYAyADKAkSFAoMc2NoZWR1bGVfaWRzGAQgAygJEg8KB29mZnNpdGUYBSABKAgSFQoNa2VlcHNfcmVjb3JkcxgGIAEoCCIhCg1QdXJnZVJlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJMlAKDFB1cmdlU2VydmljZRJACgVQdXJnZRIaLmh5cGVyY29yZS52MS5QdXJnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuUHVyZ2VSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * Derived from the records of the called node.
@@ -38,7 +38,7 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   managedDirectories: ManagedDirectory[];
 
   /**
-   * Writable bind mounts that are not managed directories. They belong to the owner of the node.
+   * The project's directory and writable bind mounts, unless they are in managed directories. They belong to the owner of the node.
    *
    * @generated from field: repeated hypercore.v1.HostPath plain_directories = 4;
    */
@@ -57,11 +57,31 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   schedules: InventorySchedule[];
 
   /**
-   * The node on which the application was migrated from Docker. Absent if it was not, or if that node is no longer a member.
+   * Absent unless the application was migrated from Docker on a node that is still a member.
    *
-   * @generated from field: hypercore.v1.InventoryNode docker_node = 7;
+   * @generated from field: hypercore.v1.DockerRemains docker = 7;
    */
-  dockerNode?: InventoryNode | undefined;
+  docker?: DockerRemains | undefined;
+
+  /**
+   * The paths that have ever been its managed directories, unless they have been those of another application too. Root on the node can
+   * find their old directories, also after the managed directory has been released.
+   *
+   * @generated from field: repeated hypercore.v1.HostPath converted_paths = 8;
+   */
+  convertedPaths: HostPath[];
+
+  /**
+   * @generated from field: hypercore.v1.InventoryNode called_node = 9;
+   */
+  calledNode?: InventoryNode | undefined;
+
+  /**
+   * Whether the cluster makes offsite backups.
+   *
+   * @generated from field: bool has_offsite_target = 10;
+   */
+  hasOffsiteTarget: boolean;
 };
 
 /**
@@ -70,6 +90,84 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
  */
 export const InventorySchema: GenMessage<Inventory> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_inventory, 0);
+
+/**
+ * What an application has left in Docker. Only root on that node can see its containers and the present state of its volumes.
+ *
+ * @generated from message hypercore.v1.DockerRemains
+ */
+export type DockerRemains = Message<"hypercore.v1.DockerRemains"> & {
+  /**
+   * @generated from field: hypercore.v1.InventoryNode node = 1;
+   */
+  node?: InventoryNode | undefined;
+
+  /**
+   * Time of the migration, by the clock of that node; milliseconds since the epoch.
+   *
+   * @generated from field: double migrated_at_ms = 2;
+   */
+  migratedAtMs: number;
+
+  /**
+   * Names of the volumes of Docker that were copied.
+   *
+   * @generated from field: repeated string copied_volumes = 3;
+   */
+  copiedVolumes: string[];
+
+  /**
+   * Names of the volumes of Docker that are external, or that other projects have mounted too.
+   *
+   * @generated from field: repeated string shared_volumes = 4;
+   */
+  sharedVolumes: string[];
+
+  /**
+   * Whether the data has been migrated back to Docker since.
+   *
+   * @generated from field: bool is_migrated_back = 5;
+   */
+  isMigratedBack: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.DockerRemains.
+ * Use `create(DockerRemainsSchema)` to create a new message.
+ */
+export const DockerRemainsSchema: GenMessage<DockerRemains> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 1);
+
+/**
+ * The latest migration of an application from Docker.
+ *
+ * @generated from message hypercore.v1.DockerMigration
+ */
+export type DockerMigration = Message<"hypercore.v1.DockerMigration"> & {
+  /**
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string node_id = 2;
+   */
+  nodeId: string;
+
+  /**
+   * When its deployment was stored, which is after Docker's containers have stopped; milliseconds since the epoch.
+   *
+   * @generated from field: double at_ms = 3;
+   */
+  atMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.DockerMigration.
+ * Use `create(DockerMigrationSchema)` to create a new message.
+ */
+export const DockerMigrationSchema: GenMessage<DockerMigration> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 2);
 
 /**
  * @generated from message hypercore.v1.InventoryNode
@@ -96,7 +194,7 @@ export type InventoryNode = Message<"hypercore.v1.InventoryNode"> & {
  * Use `create(InventoryNodeSchema)` to create a new message.
  */
 export const InventoryNodeSchema: GenMessage<InventoryNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 1);
+  messageDesc(file_hypercore_v1_inventory, 3);
 
 /**
  * @generated from message hypercore.v1.InventoryVolume
@@ -191,7 +289,7 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
  * Use `create(InventoryVolumeSchema)` to create a new message.
  */
 export const InventoryVolumeSchema: GenMessage<InventoryVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 2);
+  messageDesc(file_hypercore_v1_inventory, 4);
 
 /**
  * A path of a node at which root has mounted a volume.
@@ -234,7 +332,7 @@ export type ManagedDirectory = Message<"hypercore.v1.ManagedDirectory"> & {
  * Use `create(ManagedDirectorySchema)` to create a new message.
  */
 export const ManagedDirectorySchema: GenMessage<ManagedDirectory> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 3);
+  messageDesc(file_hypercore_v1_inventory, 5);
 
 /**
  * @generated from message hypercore.v1.HostPath
@@ -258,7 +356,7 @@ export type HostPath = Message<"hypercore.v1.HostPath"> & {
  * Use `create(HostPathSchema)` to create a new message.
  */
 export const HostPathSchema: GenMessage<HostPath> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 4);
+  messageDesc(file_hypercore_v1_inventory, 6);
 
 /**
  * A secret whose name begins with the application's name and `_` or `.`.
@@ -284,7 +382,7 @@ export type InventorySecret = Message<"hypercore.v1.InventorySecret"> & {
  * Use `create(InventorySecretSchema)` to create a new message.
  */
 export const InventorySecretSchema: GenMessage<InventorySecret> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 5);
+  messageDesc(file_hypercore_v1_inventory, 7);
 
 /**
  * @generated from message hypercore.v1.InventorySchedule
@@ -308,7 +406,7 @@ export type InventorySchedule = Message<"hypercore.v1.InventorySchedule"> & {
  * Use `create(InventoryScheduleSchema)` to create a new message.
  */
 export const InventoryScheduleSchema: GenMessage<InventorySchedule> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 6);
+  messageDesc(file_hypercore_v1_inventory, 8);
 
 /**
  * The volumes and secrets that an application has used although their names do not show that. It outlives the revisions that named them.
@@ -348,7 +446,7 @@ export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
  * Use `create(AppClaimsSchema)` to create a new message.
  */
 export const AppClaimsSchema: GenMessage<AppClaims> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 7);
+  messageDesc(file_hypercore_v1_inventory, 9);
 
 /**
  * @generated from message hypercore.v1.GetInventoryRequest
@@ -365,5 +463,94 @@ export type GetInventoryRequest = Message<"hypercore.v1.GetInventoryRequest"> & 
  * Use `create(GetInventoryRequestSchema)` to create a new message.
  */
 export const GetInventoryRequestSchema: GenMessage<GetInventoryRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 8);
+  messageDesc(file_hypercore_v1_inventory, 10);
+
+/**
+ * Names what the user has agreed to delete, so that nothing is deleted that has appeared since.
+ *
+ * @generated from message hypercore.v1.PurgeRequest
+ */
+export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * These volumes are deleted with their backups.
+   *
+   * @generated from field: repeated string volume_ids = 2;
+   */
+  volumeIds: string[];
+
+  /**
+   * @generated from field: repeated string secrets = 3;
+   */
+  secrets: string[];
+
+  /**
+   * @generated from field: repeated string schedule_ids = 4;
+   */
+  scheduleIds: string[];
+
+  /**
+   * Also deletes the application's data from all offsite backups.
+   *
+   * @generated from field: bool offsite = 5;
+   */
+  offsite: boolean;
+
+  /**
+   * Keeps the records by which root finds the old directories and what is left in Docker, because these still exist.
+   *
+   * @generated from field: bool keeps_records = 6;
+   */
+  keepsRecords: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.PurgeRequest.
+ * Use `create(PurgeRequestSchema)` to create a new message.
+ */
+export const PurgeRequestSchema: GenMessage<PurgeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 11);
+
+/**
+ * @generated from message hypercore.v1.PurgeResponse
+ */
+export type PurgeResponse = Message<"hypercore.v1.PurgeResponse"> & {
+  /**
+   * A sentence for each deletion that has failed.
+   *
+   * @generated from field: repeated string problems = 1;
+   */
+  problems: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.PurgeResponse.
+ * Use `create(PurgeResponseSchema)` to create a new message.
+ */
+export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 12);
+
+/**
+ * Deletes applications with their data. Implemented in agent/operations/purge/.
+ *
+ * @generated from service hypercore.v1.PurgeService
+ */
+export const PurgeService: GenService<{
+  /**
+   * Deletes the given parts of the inventory of an application that is not deployed, and its records once nothing needs them. Skips what
+   * others use. Can be repeated.
+   *
+   * @generated from rpc hypercore.v1.PurgeService.Purge
+   */
+  purge: {
+    methodKind: "unary";
+    input: typeof PurgeRequestSchema;
+    output: typeof PurgeResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_inventory, 0);
 

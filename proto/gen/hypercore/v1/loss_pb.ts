@@ -105,7 +105,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
-   * "restore", "volume", "folder", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
+   * "restore", "volume", "data", "folder", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
    * "settings", "suspended", "limit" or "policy".
    *
    * @generated from field: string topic = 2;

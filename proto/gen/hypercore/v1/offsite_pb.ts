@@ -14,7 +14,56 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/offsite.proto.
  */
 export const file_hypercore_v1_offsite: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3Qi/QEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMSMgoLdW5wcm90ZWN0ZWQYCiADKAsyHS5oeXBlcmNvcmUudjEuVW5wcm90ZWN0ZWRQYXRoIjQKD1VucHJvdGVjdGVkUGF0aBITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRwYXRoGAIgASgJIhgKFlNob3dSZWNvdmVyeUtleVJlcXVlc3QiLwoXU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USFAoMcmVjb3Zlcnlfa2V5GAEgASgJIhYKFEJhY2tVcE9mZnNpdGVSZXF1ZXN0IkcKFUJhY2tVcE9mZnNpdGVSZXNwb25zZRINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgASgNEg4KBmltYWdlcxgDIAEoDSJIChVSZXN0b3JlT2Zmc2l0ZVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg0KBWF0X21zGAIgASgDEhAKCG5ld19uYW1lGAMgASgJIkUKFlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiXwoOUmVjb3ZlclJlcXVlc3QSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXJnZXQSDQoFYXRfbXMYAiABKAMSEQoJcmVhZF9vbmx5GAMgASgIIlgKDFJlY292ZXJFdmVudBIOCgRzdGVwGAEgASgJSAASLwoHb3V0Y29tZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWNvdmVyT3V0Y29tZUgAQgcKBWV2ZW50ItwBCg5SZWNvdmVyT3V0Y29tZRINCgVhdF9tcxgBIAEoAxJECg12b2x1bWVzX2F0X21zGAIgAygLMi0uaHlwZXJjb3JlLnYxLlJlY292ZXJPdXRjb21lLlZvbHVtZXNBdE1zRW50cnkSDwoHcnVubmluZxgDIAMoCRIMCgR1cmxzGAQgAygJEhAKCHdhcm5pbmdzGAUgAygJEhAKCHByb2JsZW1zGAYgAygJGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIlChRVcGxvYWRWb2x1bWVzUmVxdWVzdBINCgVsYWJlbBgBIAEoCSKFAQoVVXBsb2FkVm9sdW1lc1Jlc3BvbnNlEioKB3ZvbHVtZXMYASADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRWb2x1bWUSLgoJd29ya2xvYWRzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNhdmVkV29ya2xvYWQSEAoIcHJvYmxlbXMYAyADKAkisAEKD09mZnNpdGVTZXR0aW5ncxIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SEgoKa2VlcF9kYWlseRgEIAEoDRIRCglzZXRfYXRfbXMYBSABKAMSDQoFb3duZXIYBiABKAkSFQoNZm9ybWVyX293bmVycxgHIAMoCSLiAgoPT2Zmc2l0ZVByb2dyZXNzEgsKA3VybBgBIAEoCRIVCg1hdHRlbXB0X2F0X21zGAIgASgDEhAKCGZhaWx1cmVzGAMgASgNEg8KB3Byb2JsZW0YBCABKAkSFgoOY29tcGxldGVfYXRfbXMYBSABKAMSFAoMcHJ1bmVkX2F0X21zGAYgASgDEg0KBWxhYmVsGAcgASgJEkUKDXZvbHVtZXNfYXRfbXMYCCADKAsyLi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVByb2dyZXNzLlZvbHVtZXNBdE1zRW50cnkSFQoNYmFja3Vwc19hdF9tcxgJIAMoAxIRCglyZWFkX3BhcnQYCiABKA0SEgoKcmVhZF9hdF9tcxgLIAEoAxISCgppc19kYW1hZ2VkGAwgASgIGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASKaAgoMU2F2ZWRDbHVzdGVyEg0KBWF0X21zGAEgASgDEioKB3JlY29yZHMYAiADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRSZWNvcmQSKgoHdm9sdW1lcxgDIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFZvbHVtZRIoCgZpbWFnZXMYBCADKAsyGC5oeXBlcmNvcmUudjEuU2F2ZWRJbWFnZRIuCgl3b3JrbG9hZHMYBSADKAsyGy5oeXBlcmNvcmUudjEuU2F2ZWRXb3JrbG9hZBIVCg1ldmVyeV9zZWNvbmRzGAYgASgNEgwKBGtlZXAYByABKA0SEgoKa2VlcF9kYWlseRgIIAEoDRIQCghwcm9ibGVtcxgJIAMoCSJUCgtTYXZlZFJlY29yZBILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAwSEQoJaXNfc2VjcmV0GAMgASgIEhYKDnJldm9rZWRfd3JpdGVyGAQgASgJIs8BCgtTYXZlZFZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhAKCHNuYXBzaG90GAMgASgJEg0KBWF0X21zGAQgASgDEhAKCHdvcmtsb2FkGAUgASgJEg4KBnRhcmdldBgGIAEoCRIPCgdpc191c2VkGAcgASgIEhIKCmdlbmVyYXRpb24YCCABKA0SDQoFZXBvY2gYCSABKA0SLwoJbWlycm9yaW5nGAogASgLMhwuaHlwZXJjb3JlLnYxLlNhdmVkTWlycm9yaW5nIq0BCg5TYXZlZE1pcnJvcmluZxIOCgZ3YW50ZWQYASABKA0SEQoJcmVxdWVzdGVkGAIgASgNEhIKCnNpemVfYnl0ZXMYAyABKAQSEgoKbWluX2NvcGllcxgEIAEoDRIVCg1yZXF1ZXN0ZWRfbWluGAUgASgNEhMKC2xpbWl0X2J5dGVzGAYgASgEEhYKCXNuYXBzaG90cxgHIAEoCEgAiAEBQgwKCl9zbmFwc2hvdHMiPQoKU2F2ZWRJbWFnZRIOCgZkaWdlc3QYASABKAkSDQoFbmFtZXMYAiADKAkSEAoIc25hcHNob3QYAyABKAkiUgoNU2F2ZWRXb3JrbG9hZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QyyAQKDk9mZnNpdGVTZXJ2aWNlEkgKA1NldBIfLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVzcG9uc2USUQoGUmVtb3ZlEiIuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXNwb25zZRJRCgZTdGF0dXMSIi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1Jlc3BvbnNlElYKB1Nob3dLZXkSJC5oeXBlcmNvcmUudjEuU2hvd1JlY292ZXJ5S2V5UmVxdWVzdBolLmh5cGVyY29yZS52MS5TaG93UmVjb3ZlcnlLZXlSZXNwb25zZRJRCgZCYWNrVXASIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlElQKB1Jlc3RvcmUSIy5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZnNpdGVSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USRQoHUmVjb3ZlchIcLmh5cGVyY29yZS52MS5SZWNvdmVyUmVxdWVzdBoaLmh5cGVyY29yZS52MS5SZWNvdmVyRXZlbnQwATKAAgoST2Zmc2l0ZU5vZGVTZXJ2aWNlElUKCkNvb3JkaW5hdGUSIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlEkAKBVN0YWdlEhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElEKBlVwbG9hZBIiLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_joint]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxInYKH0RlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIUCgxrZXB0X3ZvbHVtZXMYAyADKAkSFAoMa2VwdF9zZWNyZXRzGAQgAygJIiIKIERlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlc3BvbnNlIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3Qi/QEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMSMgoLdW5wcm90ZWN0ZWQYCiADKAsyHS5oeXBlcmNvcmUudjEuVW5wcm90ZWN0ZWRQYXRoIjQKD1VucHJvdGVjdGVkUGF0aBITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRwYXRoGAIgASgJIhgKFlNob3dSZWNvdmVyeUtleVJlcXVlc3QiLwoXU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USFAoMcmVjb3Zlcnlfa2V5GAEgASgJIhYKFEJhY2tVcE9mZnNpdGVSZXF1ZXN0IkcKFUJhY2tVcE9mZnNpdGVSZXNwb25zZRINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgASgNEg4KBmltYWdlcxgDIAEoDSJIChVSZXN0b3JlT2Zmc2l0ZVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg0KBWF0X21zGAIgASgDEhAKCG5ld19uYW1lGAMgASgJIkUKFlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiXwoOUmVjb3ZlclJlcXVlc3QSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXJnZXQSDQoFYXRfbXMYAiABKAMSEQoJcmVhZF9vbmx5GAMgASgIIlgKDFJlY292ZXJFdmVudBIOCgRzdGVwGAEgASgJSAASLwoHb3V0Y29tZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWNvdmVyT3V0Y29tZUgAQgcKBWV2ZW50ItwBCg5SZWNvdmVyT3V0Y29tZRINCgVhdF9tcxgBIAEoAxJECg12b2x1bWVzX2F0X21zGAIgAygLMi0uaHlwZXJjb3JlLnYxLlJlY292ZXJPdXRjb21lLlZvbHVtZXNBdE1zRW50cnkSDwoHcnVubmluZxgDIAMoCRIMCgR1cmxzGAQgAygJEhAKCHdhcm5pbmdzGAUgAygJEhAKCHByb2JsZW1zGAYgAygJGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIlChRVcGxvYWRWb2x1bWVzUmVxdWVzdBINCgVsYWJlbBgBIAEoCSKFAQoVVXBsb2FkVm9sdW1lc1Jlc3BvbnNlEioKB3ZvbHVtZXMYASADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRWb2x1bWUSLgoJd29ya2xvYWRzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNhdmVkV29ya2xvYWQSEAoIcHJvYmxlbXMYAyADKAkisAEKD09mZnNpdGVTZXR0aW5ncxIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SEgoKa2VlcF9kYWlseRgEIAEoDRIRCglzZXRfYXRfbXMYBSABKAMSDQoFb3duZXIYBiABKAkSFQoNZm9ybWVyX293bmVycxgHIAMoCSLiAgoPT2Zmc2l0ZVByb2dyZXNzEgsKA3VybBgBIAEoCRIVCg1hdHRlbXB0X2F0X21zGAIgASgDEhAKCGZhaWx1cmVzGAMgASgNEg8KB3Byb2JsZW0YBCABKAkSFgoOY29tcGxldGVfYXRfbXMYBSABKAMSFAoMcHJ1bmVkX2F0X21zGAYgASgDEg0KBWxhYmVsGAcgASgJEkUKDXZvbHVtZXNfYXRfbXMYCCADKAsyLi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVByb2dyZXNzLlZvbHVtZXNBdE1zRW50cnkSFQoNYmFja3Vwc19hdF9tcxgJIAMoAxIRCglyZWFkX3BhcnQYCiABKA0SEgoKcmVhZF9hdF9tcxgLIAEoAxISCgppc19kYW1hZ2VkGAwgASgIGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASKaAgoMU2F2ZWRDbHVzdGVyEg0KBWF0X21zGAEgASgDEioKB3JlY29yZHMYAiADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRSZWNvcmQSKgoHdm9sdW1lcxgDIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFZvbHVtZRIoCgZpbWFnZXMYBCADKAsyGC5oeXBlcmNvcmUudjEuU2F2ZWRJbWFnZRIuCgl3b3JrbG9hZHMYBSADKAsyGy5oeXBlcmNvcmUudjEuU2F2ZWRXb3JrbG9hZBIVCg1ldmVyeV9zZWNvbmRzGAYgASgNEgwKBGtlZXAYByABKA0SEgoKa2VlcF9kYWlseRgIIAEoDRIQCghwcm9ibGVtcxgJIAMoCSJUCgtTYXZlZFJlY29yZBILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAwSEQoJaXNfc2VjcmV0GAMgASgIEhYKDnJldm9rZWRfd3JpdGVyGAQgASgJIs8BCgtTYXZlZFZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhAKCHNuYXBzaG90GAMgASgJEg0KBWF0X21zGAQgASgDEhAKCHdvcmtsb2FkGAUgASgJEg4KBnRhcmdldBgGIAEoCRIPCgdpc191c2VkGAcgASgIEhIKCmdlbmVyYXRpb24YCCABKA0SDQoFZXBvY2gYCSABKA0SLwoJbWlycm9yaW5nGAogASgLMhwuaHlwZXJjb3JlLnYxLlNhdmVkTWlycm9yaW5nIq0BCg5TYXZlZE1pcnJvcmluZxIOCgZ3YW50ZWQYASABKA0SEQoJcmVxdWVzdGVkGAIgASgNEhIKCnNpemVfYnl0ZXMYAyABKAQSEgoKbWluX2NvcGllcxgEIAEoDRIVCg1yZXF1ZXN0ZWRfbWluGAUgASgNEhMKC2xpbWl0X2J5dGVzGAYgASgEEhYKCXNuYXBzaG90cxgHIAEoCEgAiAEBQgwKCl9zbmFwc2hvdHMiPQoKU2F2ZWRJbWFnZRIOCgZkaWdlc3QYASABKAkSDQoFbmFtZXMYAiADKAkSEAoIc25hcHNob3QYAyABKAkiUgoNU2F2ZWRXb3JrbG9hZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QyyAQKDk9mZnNpdGVTZXJ2aWNlEkgKA1NldBIfLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVzcG9uc2USUQoGUmVtb3ZlEiIuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXNwb25zZRJRCgZTdGF0dXMSIi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1Jlc3BvbnNlElYKB1Nob3dLZXkSJC5oeXBlcmNvcmUudjEuU2hvd1JlY292ZXJ5S2V5UmVxdWVzdBolLmh5cGVyY29yZS52MS5TaG93UmVjb3ZlcnlLZXlSZXNwb25zZRJRCgZCYWNrVXASIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlElQKB1Jlc3RvcmUSIy5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZnNpdGVSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USRQoHUmVjb3ZlchIcLmh5cGVyY29yZS52MS5SZWNvdmVyUmVxdWVzdBoaLmh5cGVyY29yZS52MS5SZWNvdmVyRXZlbnQwATL0AgoST2Zmc2l0ZU5vZGVTZXJ2aWNlElUKCkNvb3JkaW5hdGUSIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlEkAKBVN0YWdlEhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElEKBlVwbG9hZBIiLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVzcG9uc2UScgoRRGVsZXRlQXBwbGljYXRpb24SLS5oeXBlcmNvcmUudjEuRGVsZXRlT2Zmc2l0ZUFwcGxpY2F0aW9uUmVxdWVzdBouLmh5cGVyY29yZS52MS5EZWxldGVPZmZzaXRlQXBwbGljYXRpb25SZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_joint]);
+
+/**
+ * @generated from message hypercore.v1.DeleteOffsiteApplicationRequest
+ */
+export type DeleteOffsiteApplicationRequest = Message<"hypercore.v1.DeleteOffsiteApplicationRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Ids of its volumes whose names do not begin with the application's name.
+   *
+   * @generated from field: repeated string volume_ids = 2;
+   */
+  volumeIds: string[];
+
+  /**
+   * Names of the volumes and secrets that stay in the backups, because they still exist.
+   *
+   * @generated from field: repeated string kept_volumes = 3;
+   */
+  keptVolumes: string[];
+
+  /**
+   * @generated from field: repeated string kept_secrets = 4;
+   */
+  keptSecrets: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.DeleteOffsiteApplicationRequest.
+ * Use `create(DeleteOffsiteApplicationRequestSchema)` to create a new message.
+ */
+export const DeleteOffsiteApplicationRequestSchema: GenMessage<DeleteOffsiteApplicationRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_offsite, 0);
+
+/**
+ * @generated from message hypercore.v1.DeleteOffsiteApplicationResponse
+ */
+export type DeleteOffsiteApplicationResponse = Message<"hypercore.v1.DeleteOffsiteApplicationResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.DeleteOffsiteApplicationResponse.
+ * Use `create(DeleteOffsiteApplicationResponseSchema)` to create a new message.
+ */
+export const DeleteOffsiteApplicationResponseSchema: GenMessage<DeleteOffsiteApplicationResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_offsite, 1);
 
 /**
  * A restic repository, and what it takes to use it.
@@ -63,7 +112,7 @@ export type OffsiteTarget = Message<"hypercore.v1.OffsiteTarget"> & {
  * Use `create(OffsiteTargetSchema)` to create a new message.
  */
 export const OffsiteTargetSchema: GenMessage<OffsiteTarget> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 0);
+  messageDesc(file_hypercore_v1_offsite, 2);
 
 /**
  * Fields that are empty or absent keep their value.
@@ -104,7 +153,7 @@ export type SetOffsiteRequest = Message<"hypercore.v1.SetOffsiteRequest"> & {
  * Use `create(SetOffsiteRequestSchema)` to create a new message.
  */
 export const SetOffsiteRequestSchema: GenMessage<SetOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 1);
+  messageDesc(file_hypercore_v1_offsite, 3);
 
 /**
  * @generated from message hypercore.v1.SetOffsiteResponse
@@ -128,7 +177,7 @@ export type SetOffsiteResponse = Message<"hypercore.v1.SetOffsiteResponse"> & {
  * Use `create(SetOffsiteResponseSchema)` to create a new message.
  */
 export const SetOffsiteResponseSchema: GenMessage<SetOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 2);
+  messageDesc(file_hypercore_v1_offsite, 4);
 
 /**
  * @generated from message hypercore.v1.RemoveOffsiteRequest
@@ -141,7 +190,7 @@ export type RemoveOffsiteRequest = Message<"hypercore.v1.RemoveOffsiteRequest"> 
  * Use `create(RemoveOffsiteRequestSchema)` to create a new message.
  */
 export const RemoveOffsiteRequestSchema: GenMessage<RemoveOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 3);
+  messageDesc(file_hypercore_v1_offsite, 5);
 
 /**
  * @generated from message hypercore.v1.RemoveOffsiteResponse
@@ -158,7 +207,7 @@ export type RemoveOffsiteResponse = Message<"hypercore.v1.RemoveOffsiteResponse"
  * Use `create(RemoveOffsiteResponseSchema)` to create a new message.
  */
 export const RemoveOffsiteResponseSchema: GenMessage<RemoveOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 4);
+  messageDesc(file_hypercore_v1_offsite, 6);
 
 /**
  * @generated from message hypercore.v1.OffsiteStatusRequest
@@ -171,7 +220,7 @@ export type OffsiteStatusRequest = Message<"hypercore.v1.OffsiteStatusRequest"> 
  * Use `create(OffsiteStatusRequestSchema)` to create a new message.
  */
 export const OffsiteStatusRequestSchema: GenMessage<OffsiteStatusRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 5);
+  messageDesc(file_hypercore_v1_offsite, 7);
 
 /**
  * @generated from message hypercore.v1.OffsiteStatusResponse
@@ -245,7 +294,7 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
  * Use `create(OffsiteStatusResponseSchema)` to create a new message.
  */
 export const OffsiteStatusResponseSchema: GenMessage<OffsiteStatusResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 6);
+  messageDesc(file_hypercore_v1_offsite, 8);
 
 /**
  * A path of a node that a service writes, and that is neither covered nor excluded. No backup has it.
@@ -269,7 +318,7 @@ export type UnprotectedPath = Message<"hypercore.v1.UnprotectedPath"> & {
  * Use `create(UnprotectedPathSchema)` to create a new message.
  */
 export const UnprotectedPathSchema: GenMessage<UnprotectedPath> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 7);
+  messageDesc(file_hypercore_v1_offsite, 9);
 
 /**
  * @generated from message hypercore.v1.ShowRecoveryKeyRequest
@@ -282,7 +331,7 @@ export type ShowRecoveryKeyRequest = Message<"hypercore.v1.ShowRecoveryKeyReques
  * Use `create(ShowRecoveryKeyRequestSchema)` to create a new message.
  */
 export const ShowRecoveryKeyRequestSchema: GenMessage<ShowRecoveryKeyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 8);
+  messageDesc(file_hypercore_v1_offsite, 10);
 
 /**
  * @generated from message hypercore.v1.ShowRecoveryKeyResponse
@@ -299,7 +348,7 @@ export type ShowRecoveryKeyResponse = Message<"hypercore.v1.ShowRecoveryKeyRespo
  * Use `create(ShowRecoveryKeyResponseSchema)` to create a new message.
  */
 export const ShowRecoveryKeyResponseSchema: GenMessage<ShowRecoveryKeyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 9);
+  messageDesc(file_hypercore_v1_offsite, 11);
 
 /**
  * @generated from message hypercore.v1.BackUpOffsiteRequest
@@ -312,7 +361,7 @@ export type BackUpOffsiteRequest = Message<"hypercore.v1.BackUpOffsiteRequest"> 
  * Use `create(BackUpOffsiteRequestSchema)` to create a new message.
  */
 export const BackUpOffsiteRequestSchema: GenMessage<BackUpOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 10);
+  messageDesc(file_hypercore_v1_offsite, 12);
 
 /**
  * @generated from message hypercore.v1.BackUpOffsiteResponse
@@ -341,7 +390,7 @@ export type BackUpOffsiteResponse = Message<"hypercore.v1.BackUpOffsiteResponse"
  * Use `create(BackUpOffsiteResponseSchema)` to create a new message.
  */
 export const BackUpOffsiteResponseSchema: GenMessage<BackUpOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 11);
+  messageDesc(file_hypercore_v1_offsite, 13);
 
 /**
  * @generated from message hypercore.v1.RestoreOffsiteRequest
@@ -374,7 +423,7 @@ export type RestoreOffsiteRequest = Message<"hypercore.v1.RestoreOffsiteRequest"
  * Use `create(RestoreOffsiteRequestSchema)` to create a new message.
  */
 export const RestoreOffsiteRequestSchema: GenMessage<RestoreOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 12);
+  messageDesc(file_hypercore_v1_offsite, 14);
 
 /**
  * @generated from message hypercore.v1.RestoreOffsiteResponse
@@ -403,7 +452,7 @@ export type RestoreOffsiteResponse = Message<"hypercore.v1.RestoreOffsiteRespons
  * Use `create(RestoreOffsiteResponseSchema)` to create a new message.
  */
 export const RestoreOffsiteResponseSchema: GenMessage<RestoreOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 13);
+  messageDesc(file_hypercore_v1_offsite, 15);
 
 /**
  * @generated from message hypercore.v1.RecoverRequest
@@ -434,7 +483,7 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
  * Use `create(RecoverRequestSchema)` to create a new message.
  */
 export const RecoverRequestSchema: GenMessage<RecoverRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 14);
+  messageDesc(file_hypercore_v1_offsite, 16);
 
 /**
  * @generated from message hypercore.v1.RecoverEvent
@@ -465,7 +514,7 @@ export type RecoverEvent = Message<"hypercore.v1.RecoverEvent"> & {
  * Use `create(RecoverEventSchema)` to create a new message.
  */
 export const RecoverEventSchema: GenMessage<RecoverEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 15);
+  messageDesc(file_hypercore_v1_offsite, 17);
 
 /**
  * @generated from message hypercore.v1.RecoverOutcome
@@ -515,7 +564,7 @@ export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
  * Use `create(RecoverOutcomeSchema)` to create a new message.
  */
 export const RecoverOutcomeSchema: GenMessage<RecoverOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 16);
+  messageDesc(file_hypercore_v1_offsite, 18);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesRequest
@@ -534,7 +583,7 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
  * Use `create(UploadVolumesRequestSchema)` to create a new message.
  */
 export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 17);
+  messageDesc(file_hypercore_v1_offsite, 19);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesResponse
@@ -565,7 +614,7 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
  * Use `create(UploadVolumesResponseSchema)` to create a new message.
  */
 export const UploadVolumesResponseSchema: GenMessage<UploadVolumesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 18);
+  messageDesc(file_hypercore_v1_offsite, 20);
 
 /**
  * Value of the sealed record offsite/settings.
@@ -618,7 +667,7 @@ export type OffsiteSettings = Message<"hypercore.v1.OffsiteSettings"> & {
  * Use `create(OffsiteSettingsSchema)` to create a new message.
  */
 export const OffsiteSettingsSchema: GenMessage<OffsiteSettings> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 19);
+  messageDesc(file_hypercore_v1_offsite, 21);
 
 /**
  * Value of the record offsite/progress, written after each attempt.
@@ -706,7 +755,7 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
  * Use `create(OffsiteProgressSchema)` to create a new message.
  */
 export const OffsiteProgressSchema: GenMessage<OffsiteProgress> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 20);
+  messageDesc(file_hypercore_v1_offsite, 22);
 
 /**
  * A backup: as JSON, the file cluster.json of the snapshot with the tag "cluster".
@@ -769,7 +818,7 @@ export type SavedCluster = Message<"hypercore.v1.SavedCluster"> & {
  * Use `create(SavedClusterSchema)` to create a new message.
  */
 export const SavedClusterSchema: GenMessage<SavedCluster> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 21);
+  messageDesc(file_hypercore_v1_offsite, 23);
 
 /**
  * @generated from message hypercore.v1.SavedRecord
@@ -805,7 +854,7 @@ export type SavedRecord = Message<"hypercore.v1.SavedRecord"> & {
  * Use `create(SavedRecordSchema)` to create a new message.
  */
 export const SavedRecordSchema: GenMessage<SavedRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 22);
+  messageDesc(file_hypercore_v1_offsite, 24);
 
 /**
  * @generated from message hypercore.v1.SavedVolume
@@ -877,7 +926,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
  * Use `create(SavedVolumeSchema)` to create a new message.
  */
 export const SavedVolumeSchema: GenMessage<SavedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 23);
+  messageDesc(file_hypercore_v1_offsite, 25);
 
 /**
  * The mirror settings of a volume.
@@ -934,7 +983,7 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
  * Use `create(SavedMirroringSchema)` to create a new message.
  */
 export const SavedMirroringSchema: GenMessage<SavedMirroring> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 24);
+  messageDesc(file_hypercore_v1_offsite, 26);
 
 /**
  * An image that was loaded from an archive.
@@ -967,7 +1016,7 @@ export type SavedImage = Message<"hypercore.v1.SavedImage"> & {
  * Use `create(SavedImageSchema)` to create a new message.
  */
 export const SavedImageSchema: GenMessage<SavedImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 25);
+  messageDesc(file_hypercore_v1_offsite, 27);
 
 /**
  * A workload that belongs to no application or schedule.
@@ -991,7 +1040,7 @@ export type SavedWorkload = Message<"hypercore.v1.SavedWorkload"> & {
  * Use `create(SavedWorkloadSchema)` to create a new message.
  */
 export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 26);
+  messageDesc(file_hypercore_v1_offsite, 28);
 
 /**
  * Backups of the whole cluster in a restic repository outside it, for clients. Implemented in agent/operations/offsite/offsite_service.ts.
@@ -1103,6 +1152,16 @@ export const OffsiteNodeService: GenService<{
     methodKind: "unary";
     input: typeof UploadVolumesRequestSchema;
     output: typeof UploadVolumesResponseSchema;
+  },
+  /**
+   * Makes the callee, which coordinates the backups, delete the data of a purged application from all of them.
+   *
+   * @generated from rpc hypercore.v1.OffsiteNodeService.DeleteApplication
+   */
+  deleteApplication: {
+    methodKind: "unary";
+    input: typeof DeleteOffsiteApplicationRequestSchema;
+    output: typeof DeleteOffsiteApplicationResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_offsite, 1);

@@ -1,0 +1,76 @@
+/**
+ * Deletes an application from the offsite backups. A backup covers the whole cluster, so each one gets a new description without that
+ * application, and stays usable for everything else.
+ *
+ * @module
+ */
+import { fromBinary } from "@bufbuild/protobuf";
+import type {
+  DeleteOffsiteApplicationRequest,
+  SavedCluster,
+  SavedRecord,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { isNamedAfter } from "../../../runtime/volumes/names.ts";
+import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
+import { secretNameOf } from "../../spec/secrets.ts";
+import { isRecordOf } from "./saved_records.ts";
+import { backupsIn, tagOf } from "./snapshots.ts";
+import type { TargetRepository } from "./target_repository.ts";
+
+/** What to delete of an application. */
+export type Deletion = Omit<DeleteOffsiteApplicationRequest, "$typeName">;
+
+/** Performs a deletion on the node that coordinates the offsite backups. Throws the errors of the target. */
+export type DeleteApplication = (deletion: Deletion, signal: AbortSignal) => Promise<void>;
+
+/** Deletes the volumes and records of an application from a target, and frees their space. Can be repeated after an interruption. */
+export async function deleteFromBackups(repository: TargetRepository, deletion: Deletion): Promise<void> {
+  const snapshots = await repository.list();
+  const deleted = snapshots.filter((snapshot) =>
+    isDeletedVolume({ id: tagOf(snapshot, "id") ?? "", name: tagOf(snapshot, "volume") ?? "" }, deletion)
+  );
+  const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
+  const replaced: string[] = [];
+  for (const { id } of backupsIn(snapshots)) {
+    const before = await repository.readCluster(id);
+    const after = withoutApplication(before, deletion);
+    if (after.volumes.length === before.volumes.length && after.records.length === before.records.length) {
+      continue;
+    }
+    const { tags } = snapshots.find((snapshot) => snapshot.id === id)!;
+    await repository.writeCluster(
+      after,
+      tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
+    );
+    replaced.push(id);
+  }
+  // The descriptions go first, so that an interruption leaves no backup without its parts.
+  await repository.forget(replaced);
+  await repository.forget(deleted.map(({ id }) => id));
+  await repository.prune();
+}
+
+function withoutApplication(saved: SavedCluster, deletion: Deletion): SavedCluster {
+  return {
+    ...saved,
+    volumes: saved.volumes.filter((volume) => !isDeletedVolume(volume, deletion)),
+    records: saved.records.filter((record) => !isDeletedRecord(record, deletion)),
+  };
+}
+
+function isDeletedVolume(
+  { id, name }: { id: string; name: string },
+  { application, volumeIds, keptVolumes }: Deletion,
+): boolean {
+  return volumeIds.includes(id) || (isNamedAfter(application, name) && !keptVolumes.includes(name));
+}
+
+function isDeletedRecord(record: SavedRecord, { application, keptSecrets }: Deletion): boolean {
+  const secret = secretNameOf(record.key);
+  if (secret !== undefined) return isNamedAfter(application, secret) && !keptSecrets.includes(secret);
+  if (record.key.startsWith("schedule/")) {
+    return isScheduleOf(application, fromBinary(ScheduleRecordSchema, record.value).request!);
+  }
+  return isRecordOf(application, record);
+}

@@ -1,0 +1,28 @@
+/**
+ * The cluster's part of `hypercore remove --purge`, which deletes what the inventory of an application lists. Before this part, the command
+ * line removes the deployment and does what needs root on a node: it releases managed directories, and deletes old directories and what
+ * is left in Docker.
+ */
+
+import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { clientApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { clientName } from "../../rpc/principal.ts";
+import { Purge, type PurgeOptions } from "./purge.ts";
+
+/** Opens the service that deletes the data of applications. */
+export function openPurge(options: PurgeOptions): Feature {
+  return {
+    clientApis: [clientApi(PurgeService, {
+      methods: {
+        purge: async (request, context) => ({
+          problems: await new Purge(request, { ...options, by: clientName(context), signal: context.signal })
+            .run(),
+        }),
+      },
+      access: {
+        purge: { role: "admin", recorded: { fields: ["application", "offsite"] }, freesSpace: true },
+      },
+    })],
+  };
+}

@@ -1,0 +1,243 @@
+import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  Inventory,
+  InventoryVolume,
+  PurgeRequest,
+} from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
+import { isNamedAfter } from "../../../runtime/volumes/names.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import { checkAppName, refusal } from "../../scheduling/apps/check_application.ts";
+import { isScheduledRunOf } from "../../scheduling/apps/inventory/other_users.ts";
+import type { Apps } from "../../scheduling/apps/mod.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
+import { isPurgeable } from "../../spec/purge.ts";
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+import type { DeleteApplication } from "../offsite/deletion.ts";
+
+/** How long the node of a volume may take to learn that its last user has gone, milliseconds. */
+const RELEASE_MS = 10_000;
+/** Pause between two attempts to delete such a volume, milliseconds. */
+const RETRY_MS = 250;
+
+export interface PurgeOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "list">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  apps: Pick<Apps, "store" | "inventory" | "locks" | "calls">;
+  registers: Pick<Registers, "records" | "publish">;
+  backupRecords: Pick<BackupRecords, "hasKey">;
+  repositories: Pick<VolumeRepositories, "removeAll">;
+  folders: Pick<FolderRecords, "forget">;
+  schedules: Pick<ScheduleRecords, "remove">;
+  secrets: Pick<SecretRecords, "remove">;
+  deleteOffsite: DeleteApplication;
+}
+
+/** One call of `PurgeService.Purge`. The records that tell what the application owns are deleted last, so the call can be repeated. */
+export class Purge {
+  readonly #request: PurgeRequest;
+  readonly #options: PurgeOptions & OnBehalf & { signal: AbortSignal };
+  readonly #problems: string[] = [];
+
+  constructor(request: PurgeRequest, options: PurgeOptions & OnBehalf & { signal: AbortSignal }) {
+    this.#request = request;
+    this.#options = options;
+  }
+
+  /** Returns a sentence for each deletion that has failed. Throws `precondition`, and deletes nothing, if the application is deployed. */
+  async run(): Promise<string[]> {
+    const { apps, nodeId, by, signal } = this.#options;
+    const { application, offsite } = this.#request;
+    const action = `purge "${application.slice(0, 64)}"`;
+    checkAppName(application, action);
+    const lock = await apps.locks.take(application, { action, by, signal });
+    try {
+      const inventory = apps.inventory.of(application);
+      if (inventory.isDeployed) {
+        throw refusal(
+          action,
+          "precondition",
+          "it has been deployed again; repeat the command to delete it anyway",
+        );
+      }
+      await this.#deleteSchedules(inventory);
+      await this.#deleteVolumes(inventory);
+      await this.#deleteSecrets(inventory);
+      if (offsite) await this.#attempt(() => this.#deleteOffsite());
+      if (this.#problems.length === 0) await this.#forget();
+      return this.#problems;
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  async #deleteSchedules({ schedules }: Inventory): Promise<void> {
+    const { application, scheduleIds } = this.#request;
+    const { core, apps, by } = this.#options;
+    for (const { id } of schedules.filter(({ id }) => scheduleIds.includes(id))) {
+      await this.#options.schedules.remove(id);
+    }
+    for (const { workload: { id, sourceRequest } } of core.list()) {
+      if (sourceRequest === undefined || !isScheduledRunOf(application, sourceRequest)) continue;
+      await this.#attempt(() => apps.calls.stopReplica(id, { by }));
+    }
+  }
+
+  async #deleteVolumes({ volumes, hasOffsiteTarget }: Inventory): Promise<void> {
+    const { application, volumeIds } = this.#request;
+    const { homes } = this.#options.registers.records;
+    const agreed = volumes.filter((volume) => volumeIds.includes(volume.id) && isPurgeable(volume));
+    // The record of a lost home node protects the volumes of its managed directories, and that node can no longer withdraw it.
+    const isAgreed = ({ volume }: { volume: string }) =>
+      volumes.every((each) => each.name !== volume || agreed.includes(each));
+    if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);
+    if (hasOffsiteTarget) await this.#rememberForOffsite(agreed);
+    for (const volume of agreed) {
+      await this.#attempt(async () => {
+        await this.#deleteData(volume);
+        await this.#deleteBackups(volume);
+      });
+    }
+  }
+
+  /** Once a volume is deleted, only its name tells whose it was. This stores the ids of the volumes whose names do not. */
+  async #rememberForOffsite(volumes: readonly InventoryVolume[]): Promise<void> {
+    const { store } = this.#options.apps;
+    const { application } = this.#request;
+    const stored = store.folders(application);
+    const ids = volumes.filter(({ name }) => !isNamedAfter(application, name)).map(({ id }) => id);
+    const purgedVolumeIds = [...new Set([...stored.purgedVolumeIds, ...ids])];
+    await store.putFolders(application, { ...stored, purgedVolumeIds });
+  }
+
+  async #deleteData({ id, name, createdAtMs, node }: InventoryVolume): Promise<void> {
+    const { apps, recordSync, nodeId, by, signal } = this.#options;
+    if (node === undefined) return;
+    const holder = { id, name, createdAtMs, restoredAtMs: 0, nodeId: node.id, nodeName: node.name };
+    await retry(() => apps.calls.removeVolume(holder, { by }), {
+      isRetryable: (error) => error instanceof RuntimeError && error.code === "precondition",
+      giveUpAfterMs: RELEASE_MS,
+      pause: () => sleep(RETRY_MS, signal),
+    });
+    if (node.id !== nodeId) await recordSync.catchUpAll(node.id);
+  }
+
+  async #deleteBackups(volume: InventoryVolume): Promise<void> {
+    const { backupRecords, repositories, registers } = this.#options;
+    if (!backupRecords.hasKey(volume.id) || volume.backupNodes.some(({ isReachable }) => !isReachable)) {
+      return;
+    }
+    await repositories.removeAll(volume);
+    await registers.publish(volume.id);
+  }
+
+  async #deleteSecrets({ secrets }: Inventory): Promise<void> {
+    for (const { name, otherUsers } of secrets) {
+      if (otherUsers.length === 0 && this.#request.secrets.includes(name)) {
+        await this.#options.secrets.remove(name);
+      }
+    }
+  }
+
+  async #deleteOffsite(): Promise<void> {
+    const { apps, deleteOffsite, signal } = this.#options;
+    const { application } = this.#request;
+    const stored = apps.store.folders(application);
+    const { volumes, secrets } = apps.inventory.of(application);
+    const existing = volumes.filter(({ state }) => state !== "deleted");
+    const isExisting = (id: string) => existing.some((volume) => volume.id === id);
+    await deleteOffsite({
+      application,
+      volumeIds: stored.purgedVolumeIds.filter((id) => !isExisting(id)),
+      keptVolumes: existing.map(({ name }) => name).filter((name) => isNamedAfter(application, name)),
+      keptSecrets: secrets.map(({ name }) => name),
+    }, signal);
+    await apps.store.putFolders(application, {
+      ...stored,
+      purgedVolumeIds: stored.purgedVolumeIds.filter(isExisting),
+    });
+  }
+
+  /** Deletes the records of the application, except for what describes the data that remains. */
+  async #forget(): Promise<void> {
+    const { apps: { store, inventory }, registers, folders } = this.#options;
+    const { application, keepsRecords } = this.#request;
+    const { volumes, managedDirectories } = inventory.of(application);
+    // The next attempt, or the next `up` with this data, needs all the records.
+    if (volumes.some(isPurgeable)) return;
+    const stored = store.folders(application);
+    const described = describing(volumes, stored);
+    const kept = keepsRecords
+      ? { claims: described.claims, dockerMigration: inventory.migration(application) }
+      : described;
+    await store.putFolders(application, { ...withoutDeployment(stored), ...kept });
+    if (managedDirectories.every(({ isOnFormerHome }) => isOnFormerHome)) {
+      await registers.records.homes.assign(application, undefined);
+    }
+    await folders.forget(application);
+    await store.forgetRemoved(application);
+  }
+
+  /** Runs one deletion. Its failure does not keep the others from running. */
+  async #attempt(deletion: () => Promise<unknown>): Promise<void> {
+    try {
+      await deletion();
+    } catch (error) {
+      this.#options.signal.throwIfAborted();
+      this.#problems.push(reasonOf(error));
+    }
+  }
+}
+
+/**
+ * Returns an application's record without what a next deployment would inherit. The marks that keep tokens from the paths that root has
+ * allowed remain, because those paths stay allowed on their nodes.
+ */
+function withoutDeployment(stored: AppFolders): AppFolders {
+  return {
+    ...stored,
+    excluded: [],
+    wantsCopies: false,
+    home: undefined,
+    trustsTokens: false,
+    rootMounts: [],
+    updatedImages: [],
+    mounts: [],
+    copyId: "",
+    keptBackup: undefined,
+    dockerMigration: undefined,
+  };
+}
+
+/**
+ * Returns the parts of an application's record that describe the volumes that remain: where its own volumes came from, and which of the
+ * volumes with its name are external.
+ */
+function describing(
+  remaining: readonly InventoryVolume[],
+  { volumes, origins, outdated, claims }: AppFolders,
+) {
+  const namesOf = (some: readonly InventoryVolume[]) => some.map(({ name }) => name);
+  const own = namesOf(remaining.filter(({ isOwned }) => isOwned));
+  const keptClaims = claims && {
+    ...claims,
+    volumes: claims.volumes.filter((name) => own.includes(name)),
+    externalVolumes: claims.externalVolumes.filter((name) => namesOf(remaining).includes(name)),
+    secrets: [],
+  };
+  return {
+    volumes: volumes.filter(({ volume }) => own.includes(volume)),
+    origins: origins.filter(({ volume }) => own.includes(volume)),
+    outdated: Object.fromEntries(Object.entries(outdated).filter(([name]) => own.includes(name))),
+    claims: keptClaims?.volumes.length || keptClaims?.externalVolumes.length ? keptClaims : undefined,
+  };
+}

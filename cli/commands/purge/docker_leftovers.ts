@@ -1,0 +1,108 @@
+/**
+ * What a migration has left in Docker: the stopped containers of the project, its volumes with the data of that day, and the placeholders
+ * that block it. The containers and volumes are deleted only if Docker has provably not used them since the migration.
+ *
+ * @module
+ */
+import { volumeSize } from "../../../agent/node/root_access.ts";
+import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
+import { isBlocked, liftBarrier } from "../apps/docker/barrier.ts";
+import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../apps/docker/engine.ts";
+import { isOfApplication, labelOf, nameOf } from "../apps/docker/project.ts";
+import { normalizedName } from "../../compose/model/project_files.ts";
+
+/** What Docker on this machine has of an application's project. */
+export interface DockerLeftovers {
+  /** Whether placeholders block the project. They are always deleted. */
+  isBlocked: boolean;
+  /** The containers and volumes to delete. */
+  containers: { id: string; name: string }[];
+  volumes: { name: string; sizeBytes: number }[];
+  /** The containers and volumes that stay, such as `volume site_data`, each with the reason. */
+  kept: { what: string; reason: string }[];
+}
+
+const NOT_MIGRATED = "it was not part of a migration from Docker on this node";
+const USED_SINCE = "Docker may have run the project since the migration";
+
+/** Sorts Docker's containers and volumes. `migration` is absent unless it took place on this node. */
+export async function findDockerLeftovers(
+  application: string,
+  { state, hasBarrier, migration }: { state: DockerState; hasBarrier: boolean; migration?: DockerRemains },
+): Promise<DockerLeftovers> {
+  const containers = state.containers.filter((each) => isOfApplication(each, application));
+  const leftovers: DockerLeftovers = {
+    isBlocked: hasBarrier,
+    containers: [],
+    volumes: [],
+    kept: [],
+  };
+  const hasRun = ({ State }: DockerContainer) =>
+    State.Running || Date.parse(State.StartedAt) > migration!.migratedAtMs;
+  const projectReason = migration === undefined
+    ? NOT_MIGRATED
+    : migration.isMigratedBack || !hasBarrier || containers.some(hasRun)
+    ? USED_SINCE
+    : undefined;
+  const deleted = containers.filter((each) => projectReason === undefined && isBlocked(each));
+  for (const container of containers) {
+    const name = nameOf(container);
+    if (deleted.includes(container)) leftovers.containers.push({ id: container.Id, name });
+    else leftovers.kept.push({ what: `container ${name}`, reason: projectReason ?? NOT_MIGRATED });
+  }
+  const isOfProject = (volume: DockerVolume) =>
+    normalizedName(labelOf(volume, "project") ?? "") === application ||
+    migration?.copiedVolumes.includes(volume.Name);
+  for (const volume of state.volumes.filter(isOfProject)) {
+    const reason = projectReason ??
+      await reasonToKeep(volume, { migration: migration!, deleted, all: state.containers });
+    if (reason !== undefined) leftovers.kept.push({ what: `volume ${volume.Name}`, reason });
+    else leftovers.volumes.push({ name: volume.Name, sizeBytes: await volumeSize(volume.Mountpoint) });
+  }
+  return leftovers;
+}
+
+/** Deletes the result of {@linkcode findDockerLeftovers}. The block goes last, because it shows that Docker has not run the project. */
+export async function deleteDockerLeftovers(
+  application: string,
+  { engine, leftovers: { containers, volumes } }: { engine: DockerEngine; leftovers: DockerLeftovers },
+): Promise<void> {
+  if (containers.length > 0) await engine.change(["rm", "--", ...containers.map(({ id }) => id)]);
+  if (volumes.length > 0) await engine.change(["volume", "rm", "--", ...volumes.map(({ name }) => name)]);
+  await liftBarrier(application, engine);
+}
+
+/** Returns why a volume of a blocked project stays; undefined if it can be deleted. `deleted` are the containers that will be gone. */
+async function reasonToKeep(
+  volume: DockerVolume,
+  { migration, deleted, all }: {
+    migration: DockerRemains;
+    deleted: readonly DockerContainer[];
+    all: readonly DockerContainer[];
+  },
+): Promise<string | undefined> {
+  const users = all.filter(({ Mounts }) => Mounts.some(({ Name }) => Name === volume.Name));
+  const stranger = users.find((each) => !deleted.includes(each));
+  if (stranger !== undefined) return `the container ${nameOf(stranger)} uses it`;
+  if (migration.sharedVolumes.includes(volume.Name)) return "it is external, or another project has used it";
+  if (users.length === 0 && !migration.copiedVolumes.includes(volume.Name)) return NOT_MIGRATED;
+  if (volume.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) {
+    return "its data is not in Docker's own directory";
+  }
+  // `docker run --rm` leaves no container behind, and the block does not stop it.
+  return await mayHaveChanged(volume.Mountpoint, migration.migratedAtMs)
+    ? "its files may have changed since the migration"
+    : undefined;
+}
+
+/** Reports whether a file in a directory has changed since a time, in milliseconds since the epoch. True if that cannot be told. */
+async function mayHaveChanged(directory: string, sinceMs: number): Promise<boolean> {
+  const { code, stdout } = await runCommand({
+    program: "find",
+    args: [directory, "-newerct", `@${sinceMs / 1000}`, "-print", "-quit"],
+    env: helperEnvironment(),
+    timeoutMs: Infinity,
+  });
+  return code !== 0 || stdout !== "";
+}

@@ -1,0 +1,95 @@
+/**
+ * The part of an application that only root on a node can see and delete: the mounts of its managed directories, its old directories,
+ * and what is left in Docker.
+ *
+ * @module
+ */
+import { type Cover, deleteOldDirectory, RootAccess, volumeSize } from "../../../agent/node/root_access.ts";
+import { isWithin } from "../../../agent/spec/mounts.ts";
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import type { Inventory } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Api } from "../../client/mod.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { hasBarrier } from "../apps/docker/barrier.ts";
+import { DockerEngine, storedContainers } from "../apps/docker/engine.ts";
+import { deleteDockerLeftovers, type DockerLeftovers, findDockerLeftovers } from "./docker_leftovers.ts";
+
+/** A run of `remove --purge`. */
+export interface PurgeCommand {
+  application: string;
+  /** Start of its error messages. */
+  action: string;
+  api: Api;
+  options: ClientOptions;
+  io: Io;
+}
+
+/** What this machine has of an application. */
+export interface LocalData {
+  /** Its managed directories, also on a former home node. */
+  mounts: Cover[];
+  /** `isMounted` is set if a workload or a container of Docker has a bind mount there. */
+  oldDirectories: { path: string; sizeBytes: number; isMounted: boolean }[];
+  /** Absent if this machine has no Docker, or if that does not respond. */
+  docker?: DockerLeftovers;
+  /** Why Docker does not respond. */
+  dockerProblem?: string;
+}
+
+/** Searches this machine. The caller must be root on the called node. */
+export async function findLocalData(inventory: Inventory, command: PurgeCommand): Promise<LocalData> {
+  const { application, options, io } = command;
+  const { calledNode, convertedPaths, docker } = inventory;
+  const root = new RootAccess(options.dataDir, application);
+  const paths = await root.oldDirectories(convertedPaths.map(({ path }) => path));
+  const sources = paths.length > 0 ? await bindSources(command) : [];
+  const found: LocalData = { mounts: await root.covers(), oldDirectories: [] };
+  for (const path of paths) {
+    const isMounted = sources.some((source) => isWithin(source, path));
+    found.oldDirectories.push({ path, sizeBytes: await volumeSize(path), isMounted });
+  }
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return found;
+  const migration = docker?.node?.id === calledNode!.id ? docker : undefined;
+  try {
+    const facts = { state: await engine.state(), hasBarrier: await hasBarrier(application, io), migration };
+    return { ...found, docker: await findDockerLeftovers(application, facts) };
+  } catch (error) {
+    return { ...found, dockerProblem: reasonOf(error) };
+  }
+}
+
+/** Deletes old directories and Docker's leftovers, and releases managed directories. Returns a sentence for each step that has failed. */
+export async function deleteLocalData(
+  { mounts, oldDirectories, docker }: LocalData,
+  { application, action, api, options, io }: PurgeCommand,
+): Promise<string[]> {
+  const problems: string[] = [];
+  const attempt = (step: Promise<void>) => step.catch((error) => void problems.push(reasonOf(error)));
+  if (docker !== undefined) {
+    await attempt(deleteDockerLeftovers(application, { engine: DockerEngine.find(io)!, leftovers: docker }));
+  }
+  for (const { path } of oldDirectories) await attempt(deleteOldDirectory(path));
+  if (mounts.length === 0) return problems;
+  // A process whose working directory has gone cannot start programs.
+  if (mounts.some(({ path, movedTo }) => isWithin(Deno.cwd(), movedTo ?? path))) Deno.chdir("/");
+  const root = new RootAccess(options.dataDir, application);
+  for (const { path } of mounts) await attempt(root.endCover(path));
+  await api.client(CoverService).settle({ application }).catch(api.failure(action));
+  return problems;
+}
+
+/** Returns the sources of the bind mounts of all workloads, and of Docker's containers on this machine. */
+async function bindSources({ action, api, io }: PurgeCommand): Promise<string[]> {
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const requests = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
+    sourceRequest ?? []
+  );
+  return [
+    ...requests.flatMap(({ mounts }) => mounts).map(({ source }) => source),
+    ...(await storedContainers(io)).flatMap(({ Mounts }) => Mounts).map(({ Source }) => Source ?? ""),
+  ];
+}

@@ -1,0 +1,178 @@
+/**
+ * `hypercore remove --purge`: deletes an application with everything in its inventory. plan.ts decides what goes and what stays.
+ * local_data.ts and docker_leftovers.ts do what needs root on a node, and agent/operations/purge does the rest. Each step can be repeated,
+ * and the records that name the data go last.
+ */
+
+import { resolve } from "node:path";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Inventory, PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { isConfirmed } from "../../input.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines, formatTable, printable } from "../../output/mod.ts";
+import { JOURNALS, openJournals } from "../apps/journal/files.ts";
+import { awaitJournal } from "../apps/journal/guard.ts";
+import { isRootOnNode } from "../apps/mounts/root.ts";
+import { resolveApplication, resolveNames } from "../project.ts";
+import { deleteLocalData, findLocalData, type PurgeCommand } from "./local_data.ts";
+import { planPurge, type PurgePlan } from "./plan.ts";
+import { deletedRows } from "./rows.ts";
+
+type PurgeOptions = ClientOptions & { purge?: true; offsite?: true; force?: true; grace?: number };
+
+/** An inventory, and the plan that was made from it. */
+interface Survey {
+  inventory: Inventory;
+  plan: PurgePlan;
+}
+
+/** Runs `hypercore remove --purge [APP]`. Exits with 1 if something that belongs to the application alone still exists afterwards. */
+export async function purge(given: readonly string[], options: PurgeOptions, io: Io): Promise<number> {
+  const application = await findApplicationName(given, options, io);
+  const api = connectApi(options, io);
+  const command = { application, action: `Cannot purge "${application}"`, api, options, io };
+  await awaitDeployments(command);
+  const agreed = await survey(command);
+  if (options.offsite && !agreed.inventory.hasOffsiteTarget) {
+    throw new UsageError(`${command.action}: the cluster has no offsite backups; leave out --offsite`);
+  }
+  const hasWork = await confirm(agreed, { ...command, options });
+  if (agreed.inventory.isDeployed) await removeDeployment(command, options);
+  const { problems, plan } = await deleteAgreed(agreed, { ...command, options });
+  const left = await survey(command);
+  const postponed = [...new Set([...plan.postponed, ...left.plan.postponed])];
+  const remaining = problems.length > 0
+    ? []
+    : deletedRows(left, []).map(([what, node]) =>
+      `The ${what}${node && ` on ${node}`} still exists. Run this command again to delete it.`
+    );
+  const offsite = agreed.inventory.hasOffsiteTarget && !options.offsite
+    ? [
+      `Offsite backups stay until they expire. To delete them now, run "hypercore remove --purge --offsite ${application}".`,
+    ]
+    : [];
+  const unfinished = [...problems, ...remaining, ...postponed];
+  const result = unfinished.length > 0
+    ? `The application "${application}" is deleted only in part.`
+    : hasWork
+    ? `The application "${application}" is deleted.`
+    : `There is nothing to delete of an application "${application}".`;
+  await io.out(formatLines([result, ...unfinished, ...new Set([...plan.kept, ...offsite])]));
+  return unfinished.length > 0 ? exitCode.failed : exitCode.ok;
+}
+
+async function findApplicationName(given: readonly string[], options: PurgeOptions, io: Io): Promise<string> {
+  if (!options.purge) throw new UsageError("--offsite needs --purge");
+  if (given.length > 1) throw new UsageError("--purge deletes one application at a time; give only one name");
+  if (given.length === 0) return await resolveApplication(undefined, { options, io });
+  const [name] = await resolveNames(given, { options, io });
+  if (!name.includes("/")) return name;
+  throw new UsageError(
+    `--purge deletes a whole application, and "${printable(given[0])}" is a service; ` +
+      `give "${printable(name.split("/")[0])}/" to delete its application`,
+  );
+}
+
+/** Waits until no migration of the application is in progress. An interrupted one is undone, which gives Docker its data back. */
+async function awaitDeployments(command: PurgeCommand): Promise<void> {
+  const { application, options, io } = command;
+  if (!isRootOnNode(command)) return;
+  for (const path of openJournals(resolve(options.dataDir, JOURNALS))) {
+    await awaitJournal(path, { application, io });
+  }
+}
+
+async function survey(command: PurgeCommand): Promise<Survey> {
+  const { application, action, api } = command;
+  const inventory = await api.client(AppService).getInventory({ application }).catch(api.failure(action));
+  const local = isRootOnNode(command) ? await findLocalData(inventory, command) : undefined;
+  return { inventory, plan: planPurge(application, { inventory, local }) };
+}
+
+/** Lists what will be deleted and what stays, and asks. Returns false, without a question, if there is nothing to delete. */
+async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOptions }): Promise<boolean> {
+  const { application, action, api, options, io } = command;
+  const sized = [];
+  for (const name of new Set(found.plan.volumes.map(({ name }) => name))) {
+    const { volumes } = await api.client(VolumeService).list({ name, sizes: true }, { timeoutMs: 0 })
+      .catch(api.failure(action));
+    sized.push(...volumes);
+  }
+  const rows = [
+    ...deletedRows(found, sized),
+    ...options.offsite ? [["its data in all offsite backups", "", ""]] : [],
+  ];
+  if (rows.length === 0) return false;
+  await io.err(
+    `This deletes the following parts of "${application}" for good:\n${
+      formatTable(["WHAT", "NODE", "SIZE"], rows)
+    }`,
+  );
+  if (options.force) return true;
+  await io.err(formatLines([...found.plan.postponed, ...found.plan.kept]));
+  if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
+  if (!await isConfirmed(`Delete "${application}" with this data?`, io)) {
+    throw new CommandError(`${action}: nothing was changed`);
+  }
+  return true;
+}
+
+/** Stops and removes the services and jobs. Unlike `down`, this leaves Docker's block in place. */
+async function removeDeployment(
+  { application, action, api, io }: PurgeCommand,
+  { grace }: PurgeOptions,
+): Promise<void> {
+  using interrupt = untilInterrupted(io);
+  const apps = api.client(AppService);
+  const fail = api.failure(action, interrupt);
+  if (grace !== undefined) {
+    await Array.fromAsync(apps.stop({ application, graceMs: grace }, interrupt.callOptions)).catch(fail);
+  }
+  await Array.fromAsync(apps.remove({ application }, interrupt.callOptions)).catch(fail);
+}
+
+/** Deletes what the user has agreed to, as far as a new plan still allows it. The question may have been open for a long time. */
+async function deleteAgreed(
+  agreed: Survey,
+  command: PurgeCommand & { options: PurgeOptions },
+): Promise<{ problems: string[]; plan: PurgePlan }> {
+  const { application, action, api, options, io } = command;
+  const { inventory, plan } = await survey(command);
+  if (inventory.isDeployed) {
+    throw new CommandError(`${action}: it has been deployed again meanwhile, so no data was deleted`);
+  }
+  if (!partsOf({ inventory, plan }).isSubsetOf(partsOf(agreed))) {
+    throw new CommandError(
+      `${action}: it has more data now than was listed. Its services are removed, and no data was deleted; run this command again`,
+    );
+  }
+  const problems = plan.local === undefined ? [] : await deleteLocalData(plan.local, command);
+  using interrupt = untilInterrupted(io);
+  const response = await api.client(PurgeService).purge({
+    application,
+    volumeIds: plan.volumes.map(({ id }) => id),
+    secrets: plan.secrets,
+    scheduleIds: inventory.schedules.map(({ id }) => id),
+    offsite: options.offsite,
+    keepsRecords: plan.keepsRecords || problems.length > 0,
+  }, interrupt.callOptions).catch(api.failure(action, interrupt));
+  return { problems: [...problems, ...response.problems], plan };
+}
+
+/** Returns a key for each thing with data that a plan deletes. */
+function partsOf({ inventory, plan }: Survey): Set<string> {
+  const { oldDirectories = [], docker } = plan.local ?? {};
+  return new Set([
+    ...plan.volumes.map(({ id }) => `volume ${id}`),
+    ...plan.secrets.map((name) => `secret ${name}`),
+    ...inventory.schedules.map(({ id }) => `schedule ${id}`),
+    ...oldDirectories.map(({ path }) => `directory ${path}`),
+    ...(docker?.containers ?? []).map(({ id }) => `Docker container ${id}`),
+    ...(docker?.volumes ?? []).map(({ name }) => `Docker volume ${name}`),
+  ]);
+}

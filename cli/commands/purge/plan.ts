@@ -1,0 +1,173 @@
+/**
+ * Decides what `remove --purge` deletes and what it leaves, without I/O.
+ *
+ * @module
+ */
+import { isPurgeable } from "../../../agent/spec/purge.ts";
+import type {
+  Inventory,
+  InventoryNode,
+  InventoryVolume,
+} from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import type { LocalData } from "./local_data.ts";
+
+/** What one run deletes and leaves. All texts are whole sentences. */
+export interface PurgePlan {
+  /** These are deleted with their backups. */
+  volumes: InventoryVolume[];
+  secrets: string[];
+  /** What root deletes on this machine; absent for other users. */
+  local?: LocalData;
+  /** What stays for good, because it does not belong to the application alone. */
+  kept: string[];
+  /** What belongs to the application and cannot be deleted now, with the way to delete it. */
+  postponed: string[];
+  /** Whether a node may still have old directories or leftovers in Docker, which root finds by the application's records. */
+  keepsRecords: boolean;
+}
+
+/** Returns the plan for an application. `local` is absent unless root runs the command on the called node. */
+export function planPurge(
+  application: string,
+  { inventory, local }: { inventory: Inventory; local?: LocalData },
+): PurgePlan {
+  const planner = new Planner(application, { inventory, local });
+  for (const volume of inventory.volumes) planner.addVolume(volume);
+  planner.addSecrets();
+  planner.addOtherNodes();
+  if (local !== undefined) planner.addLocalData(local);
+  for (const { node, path } of inventory.plainDirectories) {
+    planner.plan.kept.push(`${path} on ${node} stays, because it is not a managed directory.`);
+  }
+  return planner.plan;
+}
+
+class Planner {
+  readonly plan: PurgePlan = { volumes: [], secrets: [], kept: [], postponed: [], keepsRecords: false };
+  readonly #inventory: Inventory;
+  readonly #isRoot: boolean;
+  readonly #command: string;
+
+  constructor(application: string, { inventory, local }: { inventory: Inventory; local?: LocalData }) {
+    this.#inventory = inventory;
+    this.#isRoot = local !== undefined;
+    this.#command = `"hypercore remove --purge ${application}"`;
+  }
+
+  addVolume(volume: InventoryVolume): void {
+    const { volumes, kept, postponed } = this.plan;
+    const { name, node, isOwned, otherUsers, mirrorNodes, backupNodes } = volume;
+    const mount = this.#inventory.managedDirectories.find((each) =>
+      each.volume === name && !each.isOnFormerHome
+    );
+    const directory = node && mount;
+    const subject = directory ? `The managed directory ${directory.path}` : `The volume ${name}`;
+    if (!isPurgeable(volume)) {
+      const reason = isOwned
+        ? `it is used by ${otherUsers.join(" and ")}`
+        : "it is external, or has another owner";
+      if (node !== undefined) kept.push(`${subject} stays, because ${reason}.`);
+    } else if (directory && !this.#isRootOn(directory.node!.name)) {
+      postponed.push(`${subject} stays on ${directory.node!.name}. ${this.#asRoot(directory.node!)}`);
+    } else if (node?.isReachable === false) {
+      postponed.push(`${subject} stays on ${node.name}. ${this.#whenBack(node)}`);
+    } else {
+      if (node !== undefined || backupNodes.every(({ isReachable }) => isReachable)) volumes.push(volume);
+      for (const down of mirrorNodes.filter(({ isReachable }) => !isReachable)) {
+        postponed.push(`A copy of the volume ${name} stays on ${down.name}. ${this.#whenBack(down)}`);
+      }
+      const down = backupNodes.find(({ isReachable }) => !isReachable);
+      if (down) {
+        postponed.push(`The backups of the volume ${name} stay on ${down.name}. ${this.#whenBack(down)}`);
+      }
+    }
+  }
+
+  addSecrets(): void {
+    for (const { name, otherUsers } of this.#inventory.secrets) {
+      if (otherUsers.length === 0) this.plan.secrets.push(name);
+      else {this.plan.kept.push(
+          `The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`,
+        );}
+    }
+  }
+
+  /** Lists what needs root on a node where this command does not run as root. */
+  addOtherNodes(): void {
+    const { managedDirectories, convertedPaths, docker } = this.#inventory;
+    const { kept, postponed } = this.plan;
+    for (const { node, path, oldDirectory, isOnFormerHome } of managedDirectories) {
+      if (this.#isRootOn(node!.name)) continue;
+      if (isOnFormerHome) {
+        postponed.push(`${path} stays blocked on the former home node ${node!.name}. ${this.#asRoot(node!)}`);
+      }
+      if (oldDirectory !== "") {
+        postponed.push(`The old directory ${oldDirectory} stays on ${node!.name}. ${this.#asRoot(node!)}`);
+      }
+    }
+    for (const { node, path } of convertedPaths.filter(({ node }) => !this.#isRootOn(node))) {
+      this.plan.keepsRecords = true;
+      if (managedDirectories.some((each) => each.node!.name === node && each.path === path)) continue;
+      kept.push(
+        `${node} may still have the old directory of ${path}. To delete it, run ${this.#command} as root there.`,
+      );
+    }
+    if (docker !== undefined && !docker.isMigratedBack && !this.#isRootOn(docker.node!.name)) {
+      this.plan.keepsRecords = true;
+      postponed.push(
+        `What the migration has left in Docker stays on ${docker.node!.name}. ${this.#asRoot(docker.node!)}`,
+      );
+    }
+  }
+
+  addLocalData(local: LocalData): void {
+    const { volumes, managedDirectories, calledNode, docker } = this.#inventory;
+    const { kept, postponed } = this.plan;
+    const staying = volumes.filter((each) => each.node !== undefined && !this.plan.volumes.includes(each));
+    const isFormerHome = managedDirectories.some(({ node, isOnFormerHome }) =>
+      isOnFormerHome && node!.id === calledNode!.id
+    );
+    const mounts = local.mounts.filter(({ volume }) =>
+      isFormerHome || staying.every(({ name }) => name !== volume)
+    );
+    for (const { path } of mounts.filter(({ isMountPoint }) => isMountPoint)) {
+      kept.push(
+        `The file system at ${path} stays, with the files that it had before it became a managed directory.`,
+      );
+    }
+    for (const { path } of local.oldDirectories.filter(({ isMounted }) => isMounted)) {
+      this.plan.keepsRecords = true;
+      kept.push(`The old directory ${path} stays, because a container mounts it.`);
+    }
+    const inDocker = Map.groupBy(local.docker?.kept ?? [], ({ reason }) => reason);
+    for (const [reason, objects] of inDocker) {
+      kept.push(`Docker keeps ${objects.map(({ what }) => what).join(", ")}: ${reason}.`);
+    }
+    if (local.dockerProblem !== undefined && docker?.node?.id === calledNode!.id && !docker.isMigratedBack) {
+      this.plan.keepsRecords = true;
+      postponed.push(
+        `What the migration has left in Docker stays, because Docker does not respond (${local.dockerProblem}). ` +
+          `Start Docker, and run ${this.#command} again.`,
+      );
+    }
+    this.plan.local = {
+      ...local,
+      mounts,
+      oldDirectories: local.oldDirectories.filter(({ isMounted }) => !isMounted),
+    };
+  }
+
+  #isRootOn(nodeName: string): boolean {
+    return this.#isRoot && nodeName === this.#inventory.calledNode!.name;
+  }
+
+  #asRoot({ name, isReachable }: InventoryNode): string {
+    return `To delete it, run ${this.#command} as root on ${name}${
+      isReachable ? "" : " when that node is back"
+    }.`;
+  }
+
+  #whenBack({ name }: InventoryNode): string {
+    return `Node ${name} is down. When it is back, run ${this.#command} again.`;
+  }
+}

@@ -1,0 +1,93 @@
+import assert from "node:assert/strict";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { PurgeService } from "../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
+
+Deno.test("remove --purge deletes all that an application owns, and nothing else", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const { nodes } = cluster;
+  const [n1, n2] = nodes;
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  const run = async (line: string, { code: expected = 0, stdin = "" } = {}) => {
+    const api = `127.0.0.1:${n1.running.apiAddress.port}`;
+    const { code, out, err } = await runCli([...line.split(" "), "--api", api], {
+      stdin: new Blob([stdin]).stream(),
+    });
+    assert.equal(code, expected, out + err);
+    await untilRecordsAgree(nodes);
+    return err + out;
+  };
+  const deploy = async (name: string, volumes: string[], externalVolumes: string[] = []) => {
+    const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+    const health = { test: ["CMD", "true"] };
+    const template = { imageRef: "web:1", memory: 64, health, constraints: ["node.name=n2"], mounts };
+    const services = [{ name: "web", template, externalVolumes }];
+    await Array.fromAsync(clientOf(n1, AppService).deploy({ application: { name, services } }));
+    for (const volume of volumes) {
+      await Deno.mkdir(`${n2.dataDir}/volumes/${volume}/data`, { recursive: true });
+    }
+    await untilRecordsAgree(nodes);
+  };
+  const volumeNames = async () =>
+    JSON.parse(await run("volume list --json")).map(({ name }: { name: string }) => name).sort();
+
+  await deploy("wiki", ["wiki_pages", "shop_shared", "shop_external"]);
+  await deploy("wiki", ["wiki_pages", "shop_shared"]);
+  await run("down wiki");
+  await run("volume remove shop_external");
+  await deploy("shop", ["shop_old", "shop_shared"]);
+  await deploy("shop", ["shop_db", "pgdata", "shop_external"], ["shop_external"]);
+  await run("backup shop");
+  for (const name of ["shop_key", "shopping_key"]) await run(`secret set ${name}`, { stdin: "value" });
+  await run("spawn web:1 --name dump --memory 64 --volume shop_old:/data --schedule @yearly");
+  const before = await volumeNames();
+
+  await t.step("it lists the data, and deletes nothing without consent", async () => {
+    const output = await run("remove --purge shop", { code: 2 });
+    for (const part of ["volume pgdata", "volume shop_old", "backup history of shop_db", "secret shop_key"]) {
+      assert(output.includes(`\n${part} `), `${part} is missing from\n${output}`);
+    }
+    assert.match(output, /^volume shop_db +n2 +\d/m);
+    assert.match(output, /--yes confirms it/);
+    assert.match(await run("remove --purge --yes shop/web", { code: 2 }), /is a service/);
+    const volumeIds = n1.running.volumeRecords.holders().map(({ id }) => id);
+    await assert.rejects(clientOf(n1, PurgeService).purge({ application: "shop", volumeIds }), /deployed/);
+    assert.deepEqual(await volumeNames(), before);
+  });
+
+  await t.step("check names the data of an application that is down", async () => {
+    assert.match(
+      await run("check wiki", { code: 1 }),
+      /it is not deployed, and keeps its data: wiki_pages on n2/,
+    );
+  });
+
+  await t.step("it keeps what is external, or used by an application that is down", async () => {
+    const output = await run("remove --purge --yes shop");
+    assert.match(output, /^schedule dump /m);
+    assert.match(output, /^The application "shop" is deleted\.$/m);
+    assert.match(output, /^The volume shop_shared stays, because it is used by application "wiki"\.$/m);
+    assert.match(output, /^The volume shop_external stays, because it is external/m);
+    assert.deepEqual(await volumeNames(), ["shop_external", "shop_shared", "wiki_pages"]);
+    assert.doesNotMatch(await run("secret list"), /shop_key/);
+    assert.match(await run("secret list"), /shopping_key/);
+    assert.doesNotMatch(await run("apps") + await run("list -A"), /shop|dump/);
+    assert.match(await run("check shop", { code: 3 }), /no application or workload has this name/);
+  });
+
+  await t.step(
+    "a repetition deletes what has become unused, and still keeps the external volume",
+    async () => {
+      await run("remove --purge --yes wiki");
+      await run("remove --purge --yes shop");
+      assert.deepEqual(await volumeNames(), ["shop_external"]);
+      assert.match(await run("remove --purge shop"), /^There is nothing to delete/);
+      assert.deepEqual(
+        n2.running.records.list("").map(({ key }) => key).filter((key) => /wiki|^folder/.test(key)),
+        [],
+      );
+    },
+  );
+});

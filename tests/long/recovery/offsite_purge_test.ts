@@ -1,0 +1,74 @@
+/** Deletes an application from an offsite target, with real restic. `make test-long NAME=recovery` runs it. */
+import assert from "node:assert/strict";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
+import { startTarget } from "../../support/offsite_targets.ts";
+
+Deno.test("offsite backups keep a purged application until the owner asks, and then only the others", async () => {
+  await using target = await startTarget("folder");
+  const nowMs = Date.now();
+  const options = () => ({ parts: { scheduleClock: () => nowMs } });
+  let recoveryKey: string;
+  {
+    await using cluster = await startNodes(["n1", "n2"], options);
+    const { nodes } = cluster;
+    for (const { engine } of nodes) engine.onExec = withoutShell();
+    await deploy(nodes[0], "shop", ["shop_db", "pgdata"]);
+    await deploy(nodes[0], "wiki", ["wiki_db"]);
+    await run(nodes[0], "secret set shop_key", { stdin: "value" });
+    await run(nodes[0], `offsite set ${target.url}`);
+    recoveryKey = (await run(nodes[0], "offsite key")).trim();
+    await untilRecordsAgree(nodes);
+    await run(nodes[0], "offsite backup");
+    await run(nodes[0], "offsite backup");
+
+    assert.match(await run(nodes[0], "remove --purge --yes shop"), /Offsite backups stay until they expire/);
+    await run(nodes[0], "offsite restore pgdata --as proof");
+    await run(nodes[0], "volume remove proof");
+    // One of the two nodes is not the coordinator.
+    for (const node of nodes) {
+      await untilRecordsAgree(nodes);
+      await run(node, "remove --purge --offsite --yes shop");
+    }
+    for (const volume of ["pgdata", "shop_db"]) {
+      assert.match(await run(nodes[0], `offsite restore ${volume}`, { code: 1 }), /it has no offsite backup/);
+    }
+    assert.equal(JSON.parse(await run(nodes[0], "backups wiki --offsite --json")).length, 2);
+  }
+
+  await using cluster = await startNodes(["n1"], options);
+  const [node] = cluster.nodes;
+  node.engine.onExec = withoutShell();
+  await run(node, `recover ${target.url} --key-file /key`, { files: { "/key": recoveryKey } });
+  assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/wiki_db/data/text`), "wiki");
+  const lists = [await run(node, "apps"), await run(node, "volume list"), await run(node, "secret list")];
+  assert.doesNotMatch(lists.join(""), /shop|pgdata/);
+});
+
+async function deploy(node: TestNode, name: string, volumes: string[]): Promise<void> {
+  const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+  const health = { test: ["CMD", "true"] };
+  const template = { imageRef: "web:1", memory: 64, health, constraints: ["node.name=n1"], mounts };
+  const services = [{ name: "web", template }];
+  await Array.fromAsync(clientOf(node, AppService).deploy({ application: { name, services } }));
+  for (const volume of volumes) {
+    await Deno.mkdir(`${node.dataDir}/volumes/${volume}/data`, { recursive: true });
+    await Deno.writeTextFile(`${node.dataDir}/volumes/${volume}/data/text`, name);
+  }
+}
+
+async function run(
+  node: TestNode,
+  line: string,
+  { code: expected = 0, stdin = "", files = {} } = {},
+): Promise<string> {
+  const api = `127.0.0.1:${node.running.apiAddress.port}`;
+  const { code, out, err } = await runCli([...line.split(" "), "--api", api], {
+    files,
+    stdin: new Blob([stdin]).stream(),
+  });
+  assert.equal(code, expected, out + err);
+  return out || err;
+}
