@@ -103,13 +103,16 @@ export class LaterWings {
   readonly nodeSubnets = () => this.#require("wings").cluster.subnets.claimed;
   readonly scopesOf = (workload: Workload) =>
     this.#require("wings").scheduling.apps.replicaBackups.scopesOf(workload);
+  readonly contextsOf = (names: readonly string[]) =>
+    this.#require("wings").scheduling.apps.restorePoints.contextsOf(names);
   readonly move = (id: string, signal: AbortSignal) =>
     this.#require("wings").scheduling.moves.mover.move(id, { to: "", signal });
   readonly fitness: GroupFitness = {
     ofGroup: (members, asked) => this.#require("wings").scheduling.placement.fitness.ofGroup(members, asked),
   };
   readonly offsite: OffsiteBackups = {
-    volumeTimes: (signal) => this.#require("wings").operations.offsite.volumeTimes(signal),
+    listBackups: (signal) => this.#require("wings").operations.offsite.listBackups(signal),
+    readContexts: (id, signal) => this.#require("wings").operations.offsite.readContexts(id, signal),
     openBackup: (volume, choice) => this.#require("wings").operations.offsite.openBackup(volume, choice),
   };
   readonly apiPin = async () => await (await this.#require("api")).pin();

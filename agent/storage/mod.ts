@@ -138,9 +138,12 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & Pick<ClusterVolumesOptions, "coveredFolders">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
-  later: Pick<NodeBackupsOptions, "scopesOf" | "offsite"> & Pick<MirrorsOptions, "move" | "fitness"> & {
-    onChange(): void;
-  };
+  later:
+    & Pick<NodeBackupsOptions, "scopesOf" | "contextsOf" | "offsite">
+    & Pick<MirrorsOptions, "move" | "fitness">
+    & {
+      onChange(): void;
+    };
 }
 
 export interface StorageWing extends LocalStorage, StorageRecords {
@@ -202,6 +205,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     volumes,
     registers,
     scopesOf: later.scopesOf,
+    contextsOf: later.contextsOf,
     offsite: later.offsite,
     registry,
     log,

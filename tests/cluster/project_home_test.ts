@@ -202,6 +202,11 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("update shop/web --image web:2", operator);
   });
 
+  await step("run asks before it starts the image from before an update", async () => {
+    await refused("run --yes web true", /the job runs web:1 on the data of web[^]*write web:2 into/);
+    await refused("run web true", /nothing was changed/, { answer: "n" });
+  });
+
   await step("up asks before it reverts the image of update, also after down", async () => {
     await refused("up -d --yes", /web goes back to web:1 from web:2[^]*write web:2 into/);
     await refused("up -d", /Cannot deploy "shop": that reverts an image/);

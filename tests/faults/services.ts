@@ -420,7 +420,7 @@ export class Services implements AsyncDisposable {
     const { code, out } = await this.#machines.cli(via, ["backups", name, "--json"]);
     const at: string | undefined = code === 0 && isOlder ? JSON.parse(out).at(-2)?.at : undefined;
     history.restores.push({ beganMs: Date.now() });
-    const outcome = await this.#run(via, ["restore", name, ...at === undefined ? [] : ["--at", at]]);
+    const outcome = await this.#run(via, ["restore", name, "--yes", ...at === undefined ? [] : ["--at", at]]);
     // Another restore may replace the announcement at once.
     await this.#list(via);
     return outcome;

@@ -13,7 +13,8 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { AppVolumes } from "../../scheduling/apps/app_volumes.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import { type Connect, runJointly } from "../../storage/backups/joint_run.ts";
 import {
   BACKUP_RETRY_MS,
@@ -256,7 +257,8 @@ export interface ClusterSources extends SavedImagesOptions {
   core: Pick<ClusterCore, "list" | "nodes" | "hasMajority">;
   records: Pick<RecordStore, "list" | "open" | "table" | "writers">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get">;
-  appVolumes: Pick<AppVolumes, "of">;
+  apps: SavedImagesOptions["apps"] & Pick<AppStore, "knownNames">;
+  inventory: Pick<AppInventory, "volumes">;
   events: Pick<ClusterEvents, "emit">;
   /** Opens the stream on which a node takes snapshots of an application's volumes. */
   connect: Connect;
@@ -396,17 +398,19 @@ async function repair(
   }
 }
 
-/** Lets the nodes take the snapshots of each application at one moment. Returns the problems; those volumes get moments of their own. */
+/** Lets the nodes take the snapshots of each application at one moment, also if it is down. Returns the problems; those volumes get moments of their own. */
 async function stageApplications(
-  { core, apps, appVolumes, connect }: ClusterSources,
+  { core, apps, inventory, connect }: ClusterSources,
   { label, signal }: { label: string; signal: AbortSignal },
 ): Promise<string[]> {
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   const places = new Semaphore(MAX_STAGED);
-  const problems = await Promise.all(Array.from(apps.names, async (name) => {
+  const problems = await Promise.all(Array.from(apps.knownNames(), async (name) => {
     const holders = Map.groupBy(
-      appVolumes.of(name)().filter(({ nodeId }) => live.has(nodeId)),
-      ({ nodeId }) => nodeId,
+      inventory.volumes(name).filter(({ node, isOwned, state }) =>
+        live.has(node?.id ?? "") && (isOwned || state === "used")
+      ),
+      ({ node }) => node!.id,
     );
     if (holders.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
     const tasks = new Map(Array.from(holders, ([nodeId, volumes]) => {
@@ -506,7 +510,18 @@ async function commit(
   const volumesAtMs = new Map(
     saved.volumes.filter(({ snapshot }) => snapshot !== "").map(({ id, atMs }) => [id, Number(atMs)]),
   );
-  const backup = { label, volumesAtMs, atMs: Number(saved.atMs), isComplete: saved.problems.length === 0 };
+  const withImages = new Set(
+    saved.volumes.filter(({ context }) => context?.applications.some(({ images }) => images.length > 0)).map((
+      { id },
+    ) => id),
+  );
+  const backup = {
+    label,
+    volumesAtMs,
+    withImages,
+    atMs: Number(saved.atMs),
+    isComplete: saved.problems.length === 0,
+  };
   await repository.writeCluster(saved, clusterTags(backup, earlier.map(({ id }) => id)));
   return { label, saved };
 }

@@ -66,7 +66,7 @@ export function openOffsite(
   const { placer, scheduleClock, log } = options;
   const { nodeName, dataDir, diskReserve, containerdNamespace } = options.config;
   const { core, events, recordSync, signal } = options.cluster;
-  const { store: apps, volumes: appVolumes, urls } = options.apps;
+  const { store: apps, inventory, urls } = options.apps;
   const dir = `${dataDir}/${OFFSITE_DIR}`;
   const nowMs = Date.now;
   const client = (to: string) => network.client(OffsiteNodeService, to);
@@ -89,6 +89,7 @@ export function openOffsite(
     volumes,
     volumeRecords,
     apps,
+    contextsOf: (names) => options.apps.restorePoints.contextsOf(names),
     offsiteRecords,
     nowMs,
     log,
@@ -103,7 +104,7 @@ export function openOffsite(
     offsiteRecords,
     volumeRecords,
     apps,
-    appVolumes,
+    inventory,
     schedules,
     imageRecords,
     images,

@@ -17,7 +17,9 @@ import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
 import { backupsIn, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
-import { indexAsOf } from "../../storage/backups/catalog.ts";
+import { mirroringOf } from "./saved_mirroring.ts";
+import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { indexAsOf, type OffsiteBackup } from "../../storage/backups/catalog.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
@@ -151,12 +153,25 @@ export class Offsite {
     return backup;
   }
 
-  /** Returns for each backup, oldest first, the times of its volumes' data by their ids. Throws the errors of the target. */
-  async volumeTimes(signal: AbortSignal): Promise<ReadonlyMap<string, number>[]> {
-    const { dir, containerdNamespace, offsiteRecords } = this.#options;
-    const { target } = offsiteRecords.required("list the offsite backups");
-    await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
-    return backupsIn(await repository.list()).map(({ volumesAtMs }) => volumesAtMs);
+  /** Implements `OffsiteBackups.listBackups`. */
+  async listBackups(signal: AbortSignal): Promise<OffsiteBackup[]> {
+    await using repository = await this.#openFor("list the offsite backups", signal);
+    const snapshots = await repository.list();
+    const names = new Map(snapshots.map((each) => [tagOf(each, "id"), tagOf(each, "volume")]));
+    return backupsIn(snapshots).map(({ id: backupId, volumesAtMs, withImages }) => ({
+      id: backupId,
+      volumes: Array.from(
+        volumesAtMs,
+        ([id, atMs]) => ({ id, name: names.get(id) ?? id, atMs, hasImages: withImages.has(id) }),
+      ),
+    }));
+  }
+
+  /** Implements `OffsiteBackups.readContexts`. */
+  async readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>> {
+    await using repository = await this.#openFor("read the offsite backup", signal);
+    const { volumes } = await repository.readCluster(backupId);
+    return new Map(volumes.flatMap(({ id, context }) => context === undefined ? [] : [[id, context]]));
   }
 
   /**
@@ -207,8 +222,12 @@ export class Offsite {
   }
 
   #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
+    return this.#openFor(`restore volume "${volume.slice(0, 128)}"`, signal);
+  }
+
+  #openFor(action: string, signal: AbortSignal): Promise<TargetRepository> {
     const { dir, containerdNamespace, offsiteRecords } = this.#options;
-    const { target } = offsiteRecords.required(`restore volume "${volume.slice(0, 128)}"`);
+    const { target } = offsiteRecords.required(action);
     return TargetRepository.open(target, { dir, containerdNamespace, signal });
   }
 
@@ -252,6 +271,7 @@ export class Offsite {
     return {
       atMs: Number(saved.atMs),
       isImage: wantsImage(saved.mirroring),
+      mirroring: mirroringOf(saved),
       content: { workload, target, sizeBytes, fill },
     };
   }

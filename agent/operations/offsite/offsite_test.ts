@@ -30,7 +30,10 @@ const S3 = {
 function backup(label: string, { atMs = 0, isComplete = true, uses = [] as string[] } = {}): Snapshot[] {
   return [
     { id: `${label}-volume`, tags: ["volume=db", `backup=${label}`] },
-    { id: `${label}-cluster`, tags: clusterTags({ label, atMs, isComplete, volumesAtMs: new Map() }, uses) },
+    {
+      id: `${label}-cluster`,
+      tags: clusterTags({ label, atMs, isComplete, volumesAtMs: new Map(), withImages: new Set() }, uses),
+    },
   ];
 }
 

@@ -27,6 +27,7 @@ import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 import { applicationOfRoot, type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
+import { mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
@@ -182,17 +183,7 @@ export class Recovery {
         await repository.restore(snapshot, dir, { onProgress: operation.report, signal });
       };
       const content = snapshot === "" ? undefined : { workload, target, sizeBytes, fill };
-      const settings = content && volume.mirroring;
-      const mirroring = settings &&
-        {
-          wanted: settings.wanted,
-          snapshots: settings.snapshots,
-          requested: settings.requested,
-          minCopies: settings.minCopies,
-          requestedMin: settings.requestedMin,
-          sizeBytes: Number(settings.sizeBytes),
-          limitBytes: Number(settings.limitBytes),
-        };
+      const mirroring = content && mirroringOf(volume);
       const recovered = { id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring };
       const onNoRoom = (reason: string) => {
         delete outcome.volumesAtMs[name];

@@ -6,7 +6,7 @@
  * | `mark`, `generation=G`, `owner=ID` | none; the mark of the highest generation names the cluster that may write |
  * | `volume=NAME`, `id=ID`, `backup=G.N` | the files of a volume |
  * | `image=DIGEST`, `backup=G.N` | an image |
- * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
+ * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `images=VOLUME_ID`…, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
  *
  * All but those of volumes also have `format=VERSION`.
  *
@@ -47,6 +47,8 @@ export interface ClusterSnapshot {
   uses: ReadonlySet<string>;
   /** Time of each volume's data, by its id. */
   volumesAtMs: ReadonlyMap<string, number>;
+  /** Ids of the volumes for which the description records the images of an application. */
+  withImages: ReadonlySet<string>;
 }
 
 /** Parses the output of `restic snapshots --json`. Throws a SyntaxError for other text. */
@@ -75,12 +77,21 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
 
 /** Returns the tags for the description of a backup. `earlier` are the ids of the snapshots of earlier backups that it includes. */
 export function clusterTags(
-  { label, atMs, isComplete, volumesAtMs }: Omit<ClusterSnapshot, "id" | "uses">,
+  { label, atMs, isComplete, volumesAtMs, withImages }: Omit<ClusterSnapshot, "id" | "uses">,
   earlier: readonly string[],
 ): string[] {
   const uses = earlier.map((id) => `uses=${id.slice(0, SHORT_ID)}`);
   const data = Array.from(volumesAtMs, ([id, atMs]) => `data=${id}@${atMs}`);
-  return ["cluster", `backup=${label}`, `at=${atMs}`, ...isComplete ? [] : ["incomplete"], ...data, ...uses];
+  const images = Array.from(withImages, (id) => `images=${id}`);
+  return [
+    "cluster",
+    `backup=${label}`,
+    `at=${atMs}`,
+    ...isComplete ? [] : ["incomplete"],
+    ...data,
+    ...images,
+    ...uses,
+  ];
 }
 
 /** Returns the backups, oldest first. */
@@ -94,6 +105,7 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
       const match = /^data=(.+)@([0-9]{1,15})$/.exec(tag);
       return match === null ? [] : [[match[1], Number(match[2])] as const];
     })),
+    withImages: new Set(snapshot.tags.flatMap((tag) => /^images=(.+)/.exec(tag)?.[1] ?? [])),
     uses: new Set(snapshot.tags.flatMap((tag) => /^uses=(.+)/.exec(tag)?.[1] ?? [])),
   })).filter(({ label, atMs }) => isLabel(label) && Number.isSafeInteger(atMs))
     .sort((a, b) => compareLabels(a.label, b.label) || (a.id < b.id ? -1 : 1));

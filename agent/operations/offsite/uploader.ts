@@ -190,7 +190,7 @@ export class Uploader implements AsyncDisposable {
       previous: staging.newestOf(volume.id),
       tags: [`volume=${volume.name}`, `id=${volume.id}`, `backup=${label}`],
     }));
-    const { backups, atMs } = await backUpConsistently(requests, {
+    const { backups, contexts, atMs } = await backUpConsistently(requests, {
       ...this.#options,
       restic: staging.restic,
       destination: "offsite",
@@ -202,7 +202,10 @@ export class Uploader implements AsyncDisposable {
       const { generation, epoch } = volumeRecords.get(id) ?? {};
       const { snapshot } = backups[i];
       const saved = { id, name, snapshot, atMs: BigInt(atMs), workload, target, generation, epoch };
-      this.#staged.volumes.set(name, create(SavedVolumeSchema, { ...saved, isUsed: usedBy !== undefined }));
+      this.#staged.volumes.set(
+        name,
+        create(SavedVolumeSchema, { ...saved, isUsed: usedBy !== undefined, context: contexts.get(name) }),
+      );
     }
   }
 

@@ -86,6 +86,7 @@ import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import { claimsToStore } from "./inventory/claims.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
+import type { DataImages } from "./backups/data_images.ts";
 import type { Preflight } from "./preflight.ts";
 import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
 import { checkAuthor, checkReleases } from "./home/token_changes.ts";
@@ -110,6 +111,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
+  dataImages: Pick<DataImages, "noteRemoval" | "requireNamed">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
@@ -515,13 +517,17 @@ export class AppChanges {
   async revive(
     name: string,
     only: readonly string[],
-    options: ChangeOptions & { reruns?: boolean } = {},
+    options: ChangeOptions & { reruns?: boolean; areDependencies?: boolean } = {},
   ): Promise<Change> {
     const action = `start "${name}"`;
     return await this.#change(name, { action, ...options }, (current) => {
       const services = servicesOf(required(current, name));
       for (const service of only) findService(services, service, action);
       const chosen = only.length > 0 ? withDependencies(services, only) : services.map(({ name }) => name);
+      const unnamed = chosen.filter((service) =>
+        options.areDependencies || (only.length > 0 && !only.includes(service))
+      );
+      if (unnamed.length > 0) this.#options.dataImages.requireNamed(name, { unnamed, action });
       const { running, isRerun } = this.#activity(name, { current, chosen });
       return {
         services,
@@ -615,6 +621,7 @@ export class AppChanges {
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
       await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
+      await this.#options.dataImages.noteRemoval(name);
       await store.putHostnames(name, this.#inheritedNames(name));
       await store.putFolders(name, this.#foldersAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {

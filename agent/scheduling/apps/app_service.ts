@@ -12,10 +12,11 @@ import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { Adoption } from "./adoption.ts";
-import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppHomes } from "./app_homes.ts";
 import type { AppStates } from "./app_states.ts";
+import type { DataImages } from "./backups/data_images.ts";
+import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
@@ -57,6 +58,7 @@ export interface AppServiceOptions {
     AppBackups,
     "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "hasOffsiteTarget" | "coveredFolders"
   >;
+  dataImages: Pick<DataImages, "of">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
   core: Pick<ClusterCore, "nodes">;
@@ -141,8 +143,15 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
+      const known = await changes.folders(application, optionsOf(context));
+      // After a restore, the image of the Compose file can be the one that belongs to the data.
+      const dataImages = options.dataImages.of(application);
+      const updatedImages = known.folders!.updatedImages.filter(({ service, deployed }) =>
+        !dataImages.some((image) => image.service === service && image.imageRef === deployed)
+      );
       return {
-        ...await changes.folders(application, optionsOf(context)),
+        ...known,
+        folders: { ...known.folders!, updatedImages },
         isOnlyNode: options.core.nodes().length === 1,
         home: homes.of(application),
         shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
@@ -193,8 +202,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     stop: ({ application, services, graceMs }, context) =>
       suspensions.stop(application, { ...optionsOf(context), services, graceMs }),
-    async *start({ application, services, reruns }, context) {
-      const change = await changes.revive(application, services, { ...optionsOf(context), reruns });
+    async *start({ application, services, reruns, areDependencies }, context) {
+      const change = await changes.revive(application, services, {
+        ...optionsOf(context),
+        reruns,
+        areDependencies,
+      });
       yield* follow(application, change, context, { named: services });
     },
     run({ application, temporary, detached }, context) {
@@ -244,18 +257,25 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async listBackups({ application, offsite }, { signal }) {
       const { restorePoints, unreachable } = await backups.list(application, { isOffsite: offsite, signal });
       return {
-        moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })),
+        moments: restorePoints.map(({ atMs, volumes, nodes, isLost, hasImages }) => ({
+          atMs: BigInt(atMs),
+          volumes: volumes.map(({ name }) => name),
+          nodes,
+          isLost,
+          hasImages,
+        })),
         unreachable,
         isOnlyOffsite: backups.isOnlyOffsite,
         hasOffsiteTarget: backups.hasOffsiteTarget,
         coveredFolders: backups.coveredFolders(application),
       };
     },
-    async restore({ application, atMs, offsite }, context) {
+    async restore({ application, atMs, offsite, acceptsUnknownImages }, context) {
       const restored = await backups.restore(application, {
         ...optionsOf(context),
         atMs: Number(atMs) || undefined,
         isOffsite: offsite,
+        acceptsUnknownImages,
       });
       return { ...restored, atMs: BigInt(restored.atMs) };
     },

@@ -652,6 +652,14 @@ export class AppStore
     return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, FOLDERS].map((prefix) => prefix + name);
   }
 
+  /** Returns the names of the applications that are down and have left a record, and then of the deployed ones. */
+  knownNames(): string[] {
+    const left = [VERSIONS_PREFIX, HOSTNAMES, FOLDERS].flatMap((prefix) => this.#records.list(prefix)).map((
+      { key },
+    ) => ownerOf(key));
+    return [...new Set(left).difference(this.#names), ...this.#names];
+  }
+
   /** Reports whether an application is deployed, or has left a record when it was removed. */
   isKnown(name: string): boolean {
     return this.keysOf(name).some((key) => this.#records.get(key) !== undefined);

@@ -1,5 +1,5 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { type AppImages, AppImagesSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type AppImages, AppImagesSchema, type DataImages } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { KnownVersion, RunImage } from "./core/image_versions.ts";
@@ -27,10 +27,18 @@ export class ImageVersionRecords {
   /** Replaces {@linkcode lastRun}, under the application's lock. */
   async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
     if (lastRun.length === 0) return;
-    await this.#write(application, { versions: this.list(application), lastRun }).catch((error) => {
-      // A full quota must not prevent the removal that makes room. The way back to Docker asks if the versions are unknown.
-      if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
-    });
+    // A full quota must not prevent the removal that makes room. The way back to Docker asks if the versions are unknown.
+    await this.#write(application, { lastRun }).catch(ignoreFullQuota);
+  }
+
+  /** Returns what the latest restore or removal has noted about the images that last ran on the data. */
+  dataImages(application: string): DataImages | undefined {
+    return this.#read(application).data;
+  }
+
+  /** Replaces {@linkcode dataImages}, under the application's lock. A full quota prevents neither a restore nor a removal. */
+  async putDataImages(application: string, data: DataImages | undefined): Promise<void> {
+    await this.#write(application, { data }).catch(ignoreFullQuota);
   }
 
   get(application: string, imageRef: string): KnownVersion | undefined {
@@ -55,7 +63,7 @@ export class ImageVersionRecords {
     );
     const evicted = unused.slice(MAX_REVISIONS);
     const versions = [...changed, ...others.filter((each) => !evicted.includes(each))].slice(0, MAX_SERVICES);
-    await this.#write(application, { versions, lastRun: this.lastRun(application) });
+    await this.#write(application, { versions });
     return true;
   }
 
@@ -68,12 +76,13 @@ export class ImageVersionRecords {
 
   async #write(
     application: string,
-    images: { versions: KnownVersion[]; lastRun: RunImage[] },
+    changed: { versions?: KnownVersion[]; lastRun?: RunImage[]; data?: DataImages },
   ): Promise<void> {
+    const { versions, lastRun, data } = this.#read(application);
     const isNew = this.#records.get(VERSIONS_PREFIX + application) === undefined;
     await this.#records.put(
       VERSIONS_PREFIX + application,
-      toBinary(AppImagesSchema, create(AppImagesSchema, images)),
+      toBinary(AppImagesSchema, create(AppImagesSchema, { versions, lastRun, data, ...changed })),
     );
     if (isNew) await this.#evict();
   }
@@ -87,4 +96,8 @@ export class ImageVersionRecords {
       await this.#records.remove(key);
     }
   }
+}
+
+function ignoreFullQuota(error: unknown): void {
+  if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
 }

@@ -65,7 +65,6 @@ import type { Registers } from "../../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
-import { AppBackups } from "./app_backups.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
 import { AppHomes } from "./app_homes.ts";
@@ -75,6 +74,9 @@ import { AppStates } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import { AppVolumes } from "./app_volumes.ts";
 import { AppWatcher } from "./app_watcher.ts";
+import { DataImages } from "./backups/data_images.ts";
+import { AppBackups } from "./backups/mod.ts";
+import { RestorePoints } from "./backups/restore_points.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
@@ -127,6 +129,7 @@ export interface Apps extends Feature {
   /** Wakes the controller when records or replicas change. Start it once the effects of the cluster are performed. */
   watcher: AppWatcher;
   replicaBackups: ReplicaBackups;
+  restorePoints: RestorePoints;
   volumes: AppVolumes;
   inventory: AppInventory;
   locks: AppLocks;
@@ -184,6 +187,19 @@ export function openApps(options: AppsOptions): Apps {
   const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
   const versions = new ImageVersionRecords(records);
   const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });
+  const dataImages = new DataImages({ store, core, versions });
+  const restorePoints = new RestorePoints({
+    nodeId,
+    store,
+    appVolumes,
+    inventory,
+    dataImages,
+    manager,
+    volumeRecords,
+    repositories,
+    backupRecords,
+    offsite: options.backups.offsite,
+  });
   const imageUpdates = new ImageUpdates({
     nodeId,
     store,
@@ -243,6 +259,7 @@ export function openApps(options: AppsOptions): Apps {
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
     imageChoice,
+    dataImages,
     nodeId,
     newId,
     nowMs,
@@ -296,19 +313,23 @@ export function openApps(options: AppsOptions): Apps {
       nodeId,
       recordSync,
       store,
-      appVolumes,
+      inventory,
+      restorePoints,
+      dataImages,
       locks: appLocks,
       core,
+      watcher,
+      suspensions,
       backups,
       inPlace,
-      offsite: options.backups.offsite,
-      repositories,
+      recreate: options.backups.recreate,
       backupRecords,
       registers,
       volumes,
     }),
+    dataImages,
     suspensions,
-    restarts: new Restarts({ ...rollouts, changes, suspensions, locks, appLocks, volumeRecords }),
+    restarts: new Restarts({ ...rollouts, changes, suspensions, dataImages, locks, appLocks, volumeRecords }),
     originCopies: new OriginCopies({
       nodeId,
       store,
@@ -357,6 +378,7 @@ export function openApps(options: AppsOptions): Apps {
     store,
     watcher,
     replicaBackups,
+    restorePoints,
     volumes: appVolumes,
     inventory,
     locks: appLocks,
@@ -455,7 +477,10 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "service furtherServices graceMs"),
       }),
       rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
-      rules(StartAppRequestSchema, { application: ownApplication, ...all("free", "services reruns") }),
+      rules(StartAppRequestSchema, {
+        application: ownApplication,
+        ...all("free", "services reruns areDependencies"),
+      }),
       rules(ListBuildsRequestSchema, { application: ownApplication }),
       rules(
         MergeSchema,

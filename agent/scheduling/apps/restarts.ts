@@ -8,6 +8,7 @@ import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { type AppChanges, type ChangeOptions, findService } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
+import type { DataImages } from "./backups/data_images.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
@@ -22,6 +23,7 @@ const POLL_MS = 250;
 export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
   suspensions: Pick<Suspensions, "control">;
+  dataImages: Pick<DataImages, "requireNamed">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "declaredBy">;
@@ -100,7 +102,12 @@ export class Restarts {
         member,
       ) => member.id);
     const steps = restartSteps(releases, { ...observed, services, otherMembers });
-    for (const { replica } of steps.filter((step) => step.kind !== "rerun")) {
+    const inPlace = steps.filter((step) => step.kind !== "rerun");
+    const unnamed = inPlace.map(({ replica }) => replica.release.service!.name).filter((name) =>
+      !services.includes(name)
+    );
+    this.#options.dataImages.requireNamed(run.application, { unnamed, action });
+    for (const { replica } of inPlace) {
       checkHostRole(replica.release.service!.template!, run.client);
       checkEntry(replica.release.service!.template!, { ...run, store });
       const absence = absenceOf(observed.instances.get(replica.id));

@@ -128,7 +128,7 @@ export class BackupRuns {
   /** Adds the snapshots to the catalogs, and removes expired ones. */
   async #store(
     open: readonly OpenRepository[],
-    { task, participant, ids, dating, backups, atMs }: ConsistentBackup & {
+    { task, participant, ids, dating, backups, contexts, atMs }: ConsistentBackup & {
       task: BackupTask;
       participant: Participant;
       ids: readonly string[];
@@ -147,7 +147,8 @@ export class BackupRuns {
       return own;
     });
     for (const [i, repository] of open.entries()) {
-      await repositories.add(repository, { ...backups[i], atMs, volumes: ids, signal });
+      const context = contexts.get(repository.volume.name);
+      await repositories.add(repository, { ...backups[i], atMs, volumes: ids, context, signal });
     }
     const corrected = corrections(dating, atMs);
     for (const repository of open) {

@@ -95,6 +95,7 @@ async function scene() {
       enrolled: { isDenied: (id: string) => revoked.has(id) },
       volumes: { copies: {}, confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
+      contextsOf: () => new Map(),
       scopesOf: () => ({ group: scopeOf(name), joint: scopeOf("n1", "n2") }),
       connect,
       nowMs: () => Date.now() + skewMs,

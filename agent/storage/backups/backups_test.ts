@@ -122,6 +122,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       registers,
       repositories,
       manager,
+      contextsOf: () => new Map(),
       connect,
     }),
   );

@@ -83,11 +83,19 @@ export function commonTimes([first = [], ...others]: readonly (readonly number[]
 /** A volume of an application, with its backups on all nodes. */
 export interface VolumeHistory {
   id: string;
+  name: string;
   createdAtMs: number;
-  /** Whether a restore point is incomplete without this volume, unless the volume was created later. */
+  /** Whether a restore point is incomplete without a volume of this name, unless the volume was created later. */
   isRequired: boolean;
-  /** `volumes` are the ids of all that were backed up with it, and `node` is the name of the node that stores the backup. */
-  backups: readonly { atMs: number; volumes: readonly string[]; node: string }[];
+  backups: readonly {
+    atMs: number;
+    /** Ids of all volumes that were backed up together. */
+    volumes: readonly string[];
+    /** Ids of the volumes that the application needed at that time, if the backup records them. They override `isRequired`. */
+    required?: readonly string[];
+    /** Name of the node that stores the backup. */
+    node: string;
+  }[];
 }
 
 /** A time to which an application can be restored. */
@@ -103,37 +111,56 @@ export interface RestorePoint {
 
 /** Returns the restore points of an application, oldest first. Omits backups that were interrupted, or cover only some of its volumes. */
 export function restorePointsOf(histories: readonly VolumeHistory[]): RestorePoint[] {
-  const all = histories.flatMap(({ id, backups }) => backups.map((backup) => ({ id, ...backup })));
+  const all = histories.flatMap(({ id, name, backups }) =>
+    backups.map((backup) => ({ id, name, ...backup }))
+  );
   return Array.from(Map.groupBy(all, ({ atMs }) => atMs)).flatMap(([atMs, backups]) => {
     const found = new Set(backups.map(({ id }) => id));
     const named = new Set(backups.flatMap(({ volumes }) => volumes));
-    const isWhole = histories.every(({ id, createdAtMs, isRequired }) =>
-      found.has(id) || !(named.has(id) || (isRequired && createdAtMs <= atMs))
-    );
+    const isInterrupted = histories.some(({ id }) => named.has(id) && !found.has(id));
+    const required = backups.find((backup) => backup.required !== undefined)?.required;
+    const isWhole = required?.every((id) => named.has(id)) ??
+      hasRequired(backups, { volumes: histories, atMs });
     const nodes = [...new Set(backups.map(({ node }) => node))].sort();
-    return isWhole ? { atMs, volumes: [...found], nodes } : [];
+    return isWhole && !isInterrupted ? { atMs, volumes: [...found], nodes } : [];
   }).sort((a, b) => a.atMs - b.atMs);
 }
 
+/** An offsite backup, with the time of each volume's data. */
+export interface OffsiteBackup {
+  id: string;
+  volumes: { id: string; name: string; atMs: number; hasImages: boolean }[];
+}
+
 /**
- * Returns the restore points of an application among offsite backups, in the order in which they were made. Each backup has the times of
- * its volumes' data by their ids. It counts if those of the application are all the same, and none is missing that existed then.
+ * Returns those offsite backups that are restore points of an application, in the order in which they were made. `backups` have only
+ * the volumes of the application, and `used` are the volumes that it mounts now. These must all have the same time, unless they were
+ * created later. Other volumes with a different time are left out.
  */
 export function offsiteRestorePoints(
-  volumes: readonly Pick<VolumeHistory, "id" | "createdAtMs">[],
-  backups: readonly ReadonlyMap<string, number>[],
-): RestorePoint[] {
-  const points = new Map<number, RestorePoint>();
-  for (const times of backups) {
-    const ids = volumes.map(({ id }) => id).filter((id) => times.has(id));
-    const atMs = times.get(ids[0]);
-    if (atMs === undefined) continue;
-    const isWhole = volumes.every(({ id, createdAtMs }) =>
-      times.has(id) ? times.get(id) === atMs : createdAtMs > atMs
-    );
-    if (isWhole) points.set(atMs, { atMs, volumes: ids, nodes: [] });
+  used: readonly Pick<VolumeHistory, "name" | "createdAtMs">[],
+  backups: readonly OffsiteBackup[],
+): (OffsiteBackup & { atMs: number })[] {
+  const points = new Map<number, OffsiteBackup & { atMs: number }>();
+  const required = used.map((volume) => ({ ...volume, isRequired: true }));
+  for (const { id, volumes } of backups) {
+    const mounted = volumes.filter(({ name }) => used.some((each) => each.name === name));
+    const times = new Set((mounted.length > 0 ? mounted : volumes).map(({ atMs }) => atMs));
+    const [atMs] = times;
+    if (times.size !== 1 || !hasRequired(volumes, { volumes: required, atMs })) continue;
+    points.set(atMs, { id, atMs, volumes: volumes.filter((each) => each.atMs === atMs) });
   }
   return [...points.values()];
+}
+
+/** Reports whether `found` has all required volumes that existed at a time. Names count, because a volume can be deleted and created again. */
+function hasRequired(
+  found: readonly { name: string }[],
+  { volumes, atMs }: { volumes: readonly Omit<VolumeHistory, "id" | "backups">[]; atMs: number },
+): boolean {
+  return volumes.every(({ name, createdAtMs, isRequired }) =>
+    !isRequired || createdAtMs > atMs || found.some((each) => each.name === name)
+  );
 }
 
 /** The retention policy that applies after a backup of several volumes. */

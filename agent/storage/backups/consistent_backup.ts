@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -27,6 +28,8 @@ export interface BackupNode {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
   volumes: Pick<NodeVolumes, "confirm" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "get">;
+  /** Returns the present context of volumes of this node, by their names. */
+  contextsOf: (names: readonly string[]) => ReadonlyMap<string, BackupContext>;
   /** Milliseconds since the epoch. */
   nowMs: () => number;
   log: Log;
@@ -63,6 +66,8 @@ export interface ConsistentBackup {
   clockMs: number;
   /** In the order of the requests. */
   backups: VolumeBackup[];
+  /** The context of each volume during the pause, by name. An update can come while the data is being read. */
+  contexts: ReadonlyMap<string, BackupContext>;
   /** What they may lack. */
   warnings: string[];
 }
@@ -116,6 +121,7 @@ class Capture {
   #snapshots: VolumeSnapshots | undefined;
   /** Names of the plain volumes that have changed in the pause. */
   #disturbed = Promise.resolve<string[]>([]);
+  #contexts: ConsistentBackup["contexts"] = new Map();
   #clockMs = 0;
   #atMs = 0;
 
@@ -161,7 +167,7 @@ class Capture {
       ...this.#snapshots?.unflushed.map(unflushedWarning) ?? [],
       ...(await this.#disturbed).map(disturbedWarning),
     ];
-    return { atMs: this.#atMs, clockMs: this.#clockMs, written, warnings };
+    return { atMs: this.#atMs, clockMs: this.#clockMs, contexts: this.#contexts, written, warnings };
   }
 
   /** Replaces the snapshots of an earlier attempt. */
@@ -259,7 +265,8 @@ class Capture {
 
   /** Proposes the present time for the restore point, and waits for the proposals of the others. The latest counts. */
   async #agreeOnTime(): Promise<void> {
-    const { nowMs, earliestMs = 0 } = this.#options;
+    const { nowMs, contextsOf, earliestMs = 0 } = this.#options;
+    this.#contexts = contextsOf([...this.#images, ...this.#folders].map(({ volume }) => volume));
     this.#clockMs = nowMs();
     const ownMs = Math.max(this.#clockMs, earliestMs);
     const reports = await this.#barrier({ atMs: BigInt(ownMs) });

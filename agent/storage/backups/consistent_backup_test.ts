@@ -65,6 +65,7 @@ class Scene implements Disposable {
         Promise.resolve({ ...snapshots, unflushed: this.busy.own-- > 0 ? ["image"] : [] }),
     };
     return fake<ConsistentBackupOptions>({
+      contextsOf: () => new Map(),
       manager: {
         volumes: () => Promise.resolve([]),
         usersOf: (id: string) => [{ id }],

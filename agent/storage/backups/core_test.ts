@@ -118,23 +118,60 @@ Deno.test("an application is offered only the restore points that are whole", ()
     // At 10 the other volume did not exist, at 30 it was left out, and at 50 the backup was interrupted.
     {
       id: "db",
+      name: "db",
       createdAtMs: 0,
       isRequired: true,
       backups: backups({ 10: "db gone", 20: all, 30: "db", 40: "db files", 50: all }),
     },
     {
       id: "files",
+      name: "files",
       createdAtMs: 15,
       isRequired: true,
       backups: backups({ 20: all, 40: "db files", 50: all }),
     },
-    { id: "cache", createdAtMs: 0, isRequired: false, backups: backups({ 20: all, 60: "cache" }) },
+    {
+      id: "cache",
+      name: "cache",
+      createdAtMs: 0,
+      isRequired: false,
+      backups: backups({ 20: all, 60: "cache" }),
+    },
   ]);
   assert.deepEqual(restorePoints.map(({ atMs, volumes }) => `${atMs} ${volumes.join(" ")}`), [
     "10 db",
     `20 ${all}`,
     "40 db files",
   ]);
+});
+
+Deno.test("the restore points of deleted volumes stay, unless they were partial", () => {
+  const backup = (atMs: number, volumes: string[], required?: string[]) => ({
+    atMs,
+    volumes,
+    required,
+    node: "n1",
+  });
+  const both = ["old", "files"];
+  const restorePoints = restorePointsOf([
+    {
+      id: "old",
+      name: "db",
+      createdAtMs: 0,
+      isRequired: false,
+      backups: [backup(10, both), backup(20, both, both), backup(30, ["old"], both)],
+    },
+    // A restore has brought this volume back. At 40 the application did not use it.
+    {
+      id: "files",
+      name: "files",
+      createdAtMs: 0,
+      isRequired: true,
+      backups: [backup(10, both), backup(20, both, both)],
+    },
+    { id: "new", name: "db", createdAtMs: 35, isRequired: true, backups: [backup(40, ["new"], ["new"])] },
+  ]);
+  assert.deepEqual(restorePoints.map(({ atMs }) => atMs), [10, 20, 40]);
 });
 
 Deno.test("retention removes a restore point from all its volumes or from none", () => {
@@ -171,13 +208,23 @@ Deno.test("retention removes a restore point from all its volumes or from none",
 });
 
 Deno.test("an offsite backup is a restore point if it has all volumes as of one time", () => {
-  const volumes = [{ id: "a", createdAtMs: 0 }, { id: "b", createdAtMs: 15 }];
-  const backups: Record<string, number>[] = [{}, { a: 10 }, { a: 20 }, { a: 30, b: 30, other: 31 }, {
-    a: 30,
-    b: 30,
-  }, { a: 40, b: 30 }];
-  assert.deepEqual(offsiteRestorePoints(volumes, backups.map((each) => new Map(Object.entries(each)))), [
-    { atMs: 10, volumes: ["a"], nodes: [] },
-    { atMs: 30, volumes: ["a", "b"], nodes: [] },
-  ]);
+  const used = [{ name: "a", createdAtMs: 0 }, { name: "b", createdAtMs: 15 }];
+  const times: Record<string, number>[] = [
+    {},
+    { a: 10 },
+    { a: 20 },
+    { a: 30, b: 30 },
+    { a: 30, b: 30, unused: 30, stale: 20 },
+    { a: 40, b: 30 },
+  ];
+  const backups = times.map((each, i) => ({
+    id: `${i}`,
+    volumes: Object.entries(each).map(([name, atMs]) => ({ id: name, name, atMs, hasImages: true })),
+  }));
+  const listed = (volumes: typeof used) =>
+    offsiteRestorePoints(volumes, backups).map(({ atMs, volumes }) =>
+      `${atMs} ${volumes.map(({ name }) => name)}`
+    );
+  assert.deepEqual(listed(used), ["10 a", "30 a,b,unused"]);
+  assert.deepEqual(listed([]), ["10 a", "20 a", "30 a,b"], "while the application is down");
 });

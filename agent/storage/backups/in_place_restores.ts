@@ -6,7 +6,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { Replacement, Replacements } from "../volumes/replacements.ts";
-import type { Restore } from "../volumes/restores.ts";
+import type { Restore, Restores } from "../volumes/restores.ts";
 import { isRegister, plain, type VolumeRecords } from "../volumes/volume_records.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -19,13 +19,14 @@ import type { Offer } from "../volumes/core/restore_steps.ts";
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
 /** Time for which a step is retried before the client is told that the restore continues in the background, milliseconds. */
 const PATIENCE_MS = 60_000;
-/** Round after which the holders have all data, and stop the workloads; and the one that tells them all offers. */
-const [STAGED_ROUND, OFFERED_ROUND] = [4, 5];
+/** Round in which the holders have copied all data; the one after which they stop the workloads; and the one that tells them all offers. */
+const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 
 export interface InPlaceRestoresOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
   replacements: Replacements;
+  restores: Pick<Restores, "awaitReadable">;
   copies: { readonly mirrors?: Pick<MirroredVolumes, "awaitCopies"> };
   volumeRecords: Pick<VolumeRecords, "get">;
   restorer: Pick<Restorer, "open">;
@@ -34,6 +35,17 @@ export interface InPlaceRestoresOptions {
   connect: Connect;
   log: Log;
 }
+
+/** What the leading node asks for. See `RestoreTask`. */
+export interface InPlaceRequest extends Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources">> {
+  atMs: number;
+  /** Awaited once all data is copied, before any is replaced. If it throws, no data is replaced. */
+  onCopied?: () => Promise<void>;
+  signal: AbortSignal;
+}
+
+/** The leading node has lost track of a restore, which the holders may still complete. */
+export class UndecidedRestore extends RuntimeError {}
 
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
@@ -74,20 +86,23 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * Restores volumes as of `atMs`. `holders` has their ids, each with that of its holder. Throws the first error of a node; its message
-   * says if the restore may still happen.
+   * Restores volumes as of `atMs`. `holders` has their ids, each with that of its holder. Throws the first error of a node, or
+   * {@linkcode UndecidedRestore} if the restore may still happen.
    */
   async lead(
     holders: Record<string, string>,
-    { atMs, isOffsite, signal }: { atMs: number; isOffsite?: boolean; signal: AbortSignal },
+    { atMs, onCopied, signal, ...task }: InPlaceRequest,
   ): Promise<RestoredInPlace> {
     const order = {
       case: "restore" as const,
-      value: { id: randomId(), atMs: BigInt(atMs), holders, isOffsite },
+      value: { id: randomId(), atMs: BigInt(atMs), holders, ...task },
     };
     const tasks = new Map(Object.values(holders).map((nodeId) => [nodeId, { order }]));
     let round = 0;
-    const onRound = (next: number) => round = next;
+    const onRound = (next: number) => {
+      round = next;
+      return round === COPIED_ROUND ? onCopied?.() : undefined;
+    };
     const run = async () => {
       // Once workloads stop, the restore goes on without its client.
       const canceled = new AbortController();
@@ -102,7 +117,7 @@ export class InPlaceRestores implements AsyncDisposable {
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
         const message = `Cannot follow the restore to its end (${reasonOf(cause)}): ` +
           "the nodes complete it for all volumes or for none, which `hypercore apps` will show";
-        throw new RuntimeError("unavailable", message, { cause });
+        throw new UndecidedRestore("unavailable", message, { cause });
       },
     );
     return {
@@ -142,9 +157,10 @@ export class InPlaceRestores implements AsyncDisposable {
       const restores: Restore[] = [];
       for (const register of registers) {
         const choice = { atMs, isExact: true, signal };
+        const source = { id: task.sources[register.id] ?? register.id, name: register.name };
         const backup = task.isOffsite
-          ? this.#options.offsite.openBackup(register, choice)
-          : restorer.open(register, choice);
+          ? this.#options.offsite.openBackup(source, choice)
+          : restorer.open(source, choice);
         restores.push({ register, ...await backup });
       }
       await replacements.check(restores);
@@ -173,7 +189,7 @@ export class InPlaceRestores implements AsyncDisposable {
     }).catch(explain);
     const stalled = Promise.withResolvers<never>();
     const { keptAs, problems } = await Promise.race([
-      this.#track(this.#finish(replacement, stalled.reject)),
+      this.#track(this.#finish(replacement, { onStall: stalled.reject, skipsHealth: task.skipsHealth })),
       stalled.promise,
     ]);
     const left = names.find((name) => !(name in keptAs));
@@ -183,6 +199,7 @@ export class InPlaceRestores implements AsyncDisposable {
         `Cannot restore volume "${left}": ${reason}; repeat the restore`,
       );
     }
+    problems.push(...await this.#options.restores.awaitReadable(names, signal));
     problems.push(...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? []);
     return { keptAs, problems };
   }
@@ -204,7 +221,7 @@ export class InPlaceRestores implements AsyncDisposable {
   /** Follows the decision of the registers, and starts the workloads again. The result is empty after an abort. */
   async #finish(
     replacement: Replacement,
-    onStall?: (error: unknown) => void,
+    { onStall, skipsHealth }: { onStall?: (error: unknown) => void; skipsHealth?: boolean } = {},
   ): Promise<RestoredInPlace> {
     const { replacements, manager, backups } = this.#options;
     const keptAs: Record<string, string> = {};
@@ -214,6 +231,7 @@ export class InPlaceRestores implements AsyncDisposable {
     }, onStall);
     try {
       await this.#resume(replacement);
+      if (skipsHealth) return { keptAs, problems: [] };
       return { keptAs, problems: await manager.awaitUsers(Object.keys(keptAs), this.#closing.signal) };
     } finally {
       backups.restored(replacement.volumes.map(({ name }) => name));

@@ -44,6 +44,7 @@ async function scene() {
     replacements.finish = (...args) => reach("committed").then(() => finish(...args));
     store.rename = after("set aside", store.rename.bind(store));
     const inPlace = new InPlaceRestores({
+      restores: { awaitReadable: () => Promise.resolve([]) },
       offsite: { openBackup: () => assert.fail() },
       nodeId,
       manager: {

@@ -33,14 +33,14 @@ export type Connect = (
 
 /**
  * Leads a run, and returns the last report of each participant. `tasks` has their first orders, by node id. The participants make their first report
- * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is called with the
+ * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is awaited with the
  * number of each round, from 1, before the participants continue; it can throw to end the run. Throws the first error of a participant.
  */
 export async function runJointly(
   tasks: ReadonlyMap<string, MessageInitShape<typeof JointOrderSchema>>,
   { connect, onRound, ...options }: {
     connect: Connect;
-    onRound?: (round: number) => void;
+    onRound?: (round: number) => unknown;
     signal: AbortSignal;
   },
 ): Promise<JointReport[]> {
@@ -58,7 +58,7 @@ export async function runJointly(
       reports.push(await nextOf(answers, signal));
     }
     for (let round = 1; reports.some(({ isLast }) => !isLast); round++) {
-      onRound?.(round);
+      await onRound?.(round);
       const order = create(JointOrderSchema, { order: { case: "round", value: { reports } } });
       for (const { orders } of participants) orders.push(order);
       reports = await Promise.all(participants.map(({ answers }) => nextOf(answers, signal)));

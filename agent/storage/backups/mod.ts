@@ -1,6 +1,6 @@
 /**
  * Backups of volumes in restic repositories on other nodes, and restores from them.
- * backups.ts decides when this node's volumes are due; restorer.ts and in_place_restores.ts bring them back.
+ * backups.ts decides when this node's volumes are due; restorer.ts, recreation.ts and in_place_restores.ts bring them back.
  * This node also stores the repositories of others (repository_store.ts). integrity/ reads them back and repairs them.
  */
 
@@ -13,6 +13,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { changes, clientApi, peerApi } from "../../rpc/access.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
@@ -25,9 +26,11 @@ import { BackupCustody } from "./backup_custody.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
+import type { BackupNode } from "./consistent_backup.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { Scrubber } from "./integrity/scrubber.ts";
 import { type Connect, type Participant, takePart } from "./joint_run.ts";
+import { recreateVolume, type Recreation } from "./recreation.ts";
 import { volumeOf } from "./repository.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
 import { repositoryService } from "./repository_service.ts";
@@ -69,6 +72,7 @@ export interface NodeBackupsOptions {
   registers: Registers;
   /** Returns the volumes that are backed up together with those of a workload. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
+  contextsOf: BackupNode["contextsOf"];
   offsite: OffsiteBackups;
   registry: Registry;
   log: Log;
@@ -84,6 +88,8 @@ export interface NodeBackups extends Feature {
   restorer: Restorer;
   offsite: OffsiteBackups;
   inPlace: InPlaceRestores;
+  /** Runs {@linkcode recreateVolume} on a node. */
+  recreate(request: Recreation, call: { nodeId: string; signal: AbortSignal }): Promise<string[]>;
   /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
 }
@@ -145,6 +151,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     registers,
     repositoryNodes,
     scopesOf,
+    contextsOf: options.contextsOf,
     connect,
     onStored: (volume, signal) => scrubber.afterBackup(volume, signal),
     nowMs,
@@ -165,6 +172,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     nodeId,
     manager,
     replacements: volumes.replacements,
+    restores: volumes.restores,
     copies: volumes.copies,
     volumeRecords,
     restorer,
@@ -173,6 +181,8 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     connect,
     log,
   });
+  const recreateHere = (request: Recreation, signal: AbortSignal) =>
+    recreateVolume(request, { registers, volumes, restorer, offsite: options.offsite, signal });
   addMetrics(options.registry, backups);
   const local = localBackups({ nodeName, backups, restorer, repositories, backupRecords, registers });
   return {
@@ -184,6 +194,11 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     restorer,
     offsite: options.offsite,
     inPlace,
+    async recreate(request, { nodeId: to, signal }) {
+      if (to === nodeId) return await recreateHere(request, signal);
+      return (await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT }))
+        .problems;
+    },
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {
       methods: clusterBackups({ local, nodeId, volumeRecords, view, network }),
@@ -205,8 +220,9 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
       peerApi(JointService, {
         methods: {
           takePart: (orders, { signal }) => takePart(orders, { work, signal }),
+          recreate: async (request, { signal }) => ({ problems: await recreateHere(request, signal) }),
         },
-        recorded: { takePart: { fields: [], isSession: true } },
+        recorded: { takePart: { fields: [], isSession: true }, recreate: { fields: ["name"] } },
       }),
       peerApi(RepositoryService, {
         methods: repositoryService(repositoryStore, { network, beginCopy }),

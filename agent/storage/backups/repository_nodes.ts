@@ -58,10 +58,11 @@ export class RepositoryNodes {
     { signal }: CallOptions,
   ): Promise<BackupCatalog> {
     if (this.#isSelf(nodeId)) return checked(await this.#options.repositoryStore.change(repository, change));
-    const { added, removed = [], lost = [], healed = [], prunedAtMs = 0, isSuspect } = change;
+    const { added, context, removed = [], lost = [], healed = [], prunedAtMs = 0, isSuspect } = change;
     const request = {
       repository,
       added,
+      context,
       removed: [...removed],
       lost: [...lost],
       healed: [...healed],

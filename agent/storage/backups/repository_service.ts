@@ -33,9 +33,10 @@ export function repositoryService(
       catalogs: await store.catalogs(volume),
       clockMs: BigInt(Date.now()),
     }),
-    async changeCatalog({ repository, added, removed, prunedAtMs, lost, healed, isSuspect }) {
+    async changeCatalog({ repository, added, context, removed, prunedAtMs, lost, healed, isSuspect }) {
       const change = {
         added,
+        context,
         removed,
         lost,
         healed,

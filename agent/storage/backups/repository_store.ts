@@ -7,6 +7,7 @@ import {
   type Backup,
   type BackupCatalog,
   BackupCatalogSchema,
+  type BackupContext,
   ReadingSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -48,6 +49,8 @@ const SPARES = "spares";
 /** Change to a repository's catalog: a new or changed backup, ids of removed snapshots, and the time of a pruning. */
 export interface CatalogChange {
   added?: Backup;
+  /** Stored under the key `added.context`. */
+  context?: BackupContext;
   removed?: readonly string[];
   prunedAtMs?: number;
   /** Ids of the snapshots whose backups count as lost from now on, and of those that do not. */
@@ -99,7 +102,7 @@ export class RepositoryStore {
    */
   async change(
     repository: string,
-    { added, removed = [], prunedAtMs, lost = [], healed = [], isSuspect }: CatalogChange,
+    { added, context, removed = [], prunedAtMs, lost = [], healed = [], isSuspect }: CatalogChange,
   ): Promise<BackupCatalog> {
     for (const name of removed) parseFileName({ type: "snapshots", name });
     return await this.#lock.run(repository, async () => {
@@ -125,8 +128,13 @@ export class RepositoryStore {
       const reading = catalog.reading ?? firstReading();
       // An I/O error must have its day to pass.
       const isAllDue = isSuspect && reading.unreadable.length === 0;
+      const contexts = Object.entries({
+        ...catalog.contexts,
+        ...added && context && { [added.context]: context },
+      });
       const changed = create(BackupCatalogSchema, {
         ...catalog,
+        contexts: Object.fromEntries(contexts.filter(([key]) => left.some((each) => each.context === key))),
         backups: left.filter(({ snapshot }) => !marked.has(snapshot)),
         lost: left.filter(({ snapshot }) => marked.has(snapshot)),
         reading: isAllDue ? { ...reading, readAtMs: 0n } : reading,

@@ -1,3 +1,4 @@
+import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
@@ -5,6 +6,7 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
 import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
+import type { OffsiteBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { type ReadableSnapshot, type Restic, ResticError } from "./restic.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
@@ -32,10 +34,12 @@ export interface RestoreOptions {
   signal: AbortSignal;
 }
 
-/** What restores need from the offsite backups. Both methods throw the errors of the target, and `not-found` if none is set. */
+/** What restores need from the offsite backups. All methods throw the errors of the target, and `not-found` if none is set. */
 export interface OffsiteBackups {
-  /** Returns for each backup, oldest first, the times of its volumes' data by their ids, milliseconds since the epoch. */
-  volumeTimes(signal: AbortSignal): Promise<ReadonlyMap<string, number>[]>;
+  /** Returns the backups, oldest first. */
+  listBackups(signal: AbortSignal): Promise<OffsiteBackup[]>;
+  /** Returns the contexts that a backup has recorded, by volume id. */
+  readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>>;
   openBackup: Restorer["open"];
 }
 

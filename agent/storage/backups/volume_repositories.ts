@@ -1,7 +1,10 @@
-import { create } from "@bufbuild/protobuf";
+import { createHash } from "node:crypto";
+import { create, toBinary } from "@bufbuild/protobuf";
 import {
   type BackupCatalog,
   BackupCatalogSchema,
+  type BackupContext,
+  BackupContextSchema,
   BackupSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -162,7 +165,8 @@ export class VolumeRepositories {
   /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its restore point. {@linkcode complete} must follow. */
   async add(
     open: OpenRepository,
-    { snapshot, mount, atMs, volumes, signal }: VolumeBackup & {
+    { snapshot, mount, atMs, volumes, context, signal }: VolumeBackup & {
+      context?: BackupContext;
       atMs: number;
       volumes: readonly string[];
       signal: AbortSignal;
@@ -177,8 +181,9 @@ export class VolumeRepositories {
       volumes: [...volumes],
       workload: volume.workload,
       target: volume.target,
+      context: context && contextKey(context),
     });
-    open.catalog = await repositoryNodes.change(first.nodeId, { repository, added }, { signal });
+    open.catalog = await repositoryNodes.change(first.nodeId, { repository, added, context }, { signal });
     await backupRecords.addPlace(first);
   }
 
@@ -421,4 +426,9 @@ export function choosePlaces(
   return {
     reason: names === "" ? NO_OTHER_NODE : `its backups are on ${names}, which cannot be reached`,
   };
+}
+
+/** Returns the key of a context in a catalog. Equal contexts get the same key. */
+function contextKey(context: BackupContext): string {
+  return createHash("sha256").update(toBinary(BackupContextSchema, context)).digest("hex").slice(0, 16);
 }

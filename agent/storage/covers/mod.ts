@@ -28,6 +28,8 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
 /** Time for which the agent's stop waits for a cover whose volume stalls, milliseconds. */
 const CLOSE_MS = 2_000;
+/** How long a restore waits for a managed directory to be mounted again, in milliseconds. */
+const REMOUNT_MS = 30_000;
 
 export interface CoversOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
   nodeName: string;
@@ -88,6 +90,27 @@ export class Covers implements Feature, CoveringVolumes {
 
   wake(name: string): void {
     if (this.#known.some(({ volume }) => volume === name)) this.#woken.abort();
+  }
+
+  async awaitLive(name: string, signal: AbortSignal): Promise<string[]> {
+    const { homes, nodeId } = this.#options;
+    using patience = new AbortScope([signal], { timeoutMs: REMOUNT_MS });
+    for (;;) {
+      const own = (await this.#read()).filter(({ volume, isTaken, application }) =>
+        volume === name && isTaken && (homes.of(application)?.nodeId ?? nodeId) === nodeId
+      );
+      const reconciled = allDone(own.map((cover) => this.#reconcile(cover)));
+      await untilAborted(reconciled, patience.signal).catch(() => signal.throwIfAborted());
+      const waiting = own.filter((cover) => mountsOfCover(cover).live === undefined);
+      if (waiting.length === 0 || patience.signal.aborted) {
+        return waiting.map((cover) =>
+          `${locationOf(cover)} cannot be read: ${
+            this.#problems.get(cover.id) ?? "its volume is not mounted there yet"
+          }`
+        );
+      }
+      await nextTick(WAITING_MS, patience.signal);
+    }
   }
 
   async seal(names: readonly string[]): Promise<Disposable> {

@@ -9,6 +9,8 @@ export interface CoveringVolumes {
   pathsOf(name: string): Promise<string[]>;
   /** Has a volume that has just become usable here mounted at its paths soon. */
   wake(name: string): void;
+  /** Waits until a volume is mounted at its paths on this node. Returns a sentence for each path at which it cannot be mounted in time. */
+  awaitLive(name: string, signal: AbortSignal): Promise<string[]>;
   /**
    * Keeps the programs of the machine from writing to volumes until disposal, because their files are copied or replaced. Their paths
    * fail meanwhile. Throws `precondition` if a program keeps a file open for writing.

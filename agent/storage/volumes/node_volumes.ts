@@ -32,6 +32,7 @@ import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
+import type { Mirroring } from "./core/register.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { COVER_PREFIX } from "../../../runtime/covers/cover_store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
@@ -271,9 +272,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /**
    * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk would fail the writes of all
    * workloads. Throws `precondition` if a member already has a volume with this name. With `isImage` it becomes a disk image if this node
-   * can store one, so that mirrors need no conversion.
+   * can store one, so that mirrors need no conversion. `mirroring` gives it further settings.
    */
-  async create(name: string, content: VolumeContent, { isImage = false } = {}): Promise<void> {
+  async create(
+    name: string,
+    content: VolumeContent,
+    { isImage = false, mirroring }: { isImage?: boolean; mirroring?: Mirroring } = {},
+  ): Promise<void> {
     const { sizeBytes = 0, workload, target } = content;
     const { store, nowMs } = this.#options;
     await this.#requireUnused(name);
@@ -285,12 +290,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         store,
         copies,
         content,
-        mirroring: isImage ? SINGLE_IMAGE : undefined,
+        mirroring: isImage ? mirroring ?? SINGLE_IMAGE : undefined,
         // Checked again, because another node may have created a volume with this name in the meantime.
         whenFilled: () => this.#requireUnused(name),
       });
     };
-    await copies.lock.run(name, () => copies.register(volume, write));
+    await copies.lock.run(name, () => copies.register({ ...volume, mirroring }, write));
     if (isImage) await copies.mirrors?.open(name);
   }
 

@@ -15,6 +15,8 @@ export interface Restore {
   content: VolumeContent;
   /** Time of the backup, milliseconds since the epoch. */
   atMs: number;
+  /** The mirror settings that the backup records. Only offsite backups do. */
+  mirroring?: RecoveredVolume["mirroring"];
   /** Time of the volume's newest backup, if it is known. Another node's clock may have put it in the future. */
   newestMs?: number;
 }
@@ -120,6 +122,22 @@ export class Restores {
       await copies.mirrors?.images.adopt(store.path(name), copy);
       if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
     });
+  }
+
+  /** Mounts restored volumes and their managed directories, even if no workload needs them. Returns a sentence for each that cannot be read. */
+  async awaitReadable(names: readonly string[], signal: AbortSignal): Promise<string[]> {
+    const { copies } = this.#options;
+    const problems = await Promise.all(names.map(async (name) => {
+      try {
+        const { volume } = await copies.require(name, { signal });
+        if (volume.isMirrored) await copies.mirrors?.open(name);
+        return await copies.covers?.awaitLive(name, signal) ?? [];
+      } catch (error) {
+        signal.throwIfAborted();
+        return [`volume "${name}" cannot be read: ${reasonOf(error)}`];
+      }
+    }));
+    return problems.flat();
   }
 
   /** Clears the notice that a volume was restored, for `volume acknowledge`. */

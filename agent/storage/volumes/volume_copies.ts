@@ -225,7 +225,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Registers a new volume. `write` must store its directory with the given identity, and with files or an image. The caller holds the lock of the name. */
   async register(
-    { name, createdAtMs }: Pick<StoredVolume, "name" | "createdAtMs">,
+    { name, createdAtMs, mirroring }: Pick<Register, "name" | "createdAtMs" | "mirroring">,
     write: (copy: VolumeCopy) => Promise<void>,
   ): Promise<void> {
     const { registers } = this.cluster;
@@ -233,7 +233,10 @@ export class VolumeCopies implements AsyncDisposable {
     await write(copy);
     const voters = wantedVoters([], this.#member!.upkeep.electorate());
     this.#asked.set(copy.volumeId, Promise.resolve());
-    const value = firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters);
+    const value = {
+      ...firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters),
+      ...mirroring && { mirroring },
+    };
     const dir = this.#options.store.path(name);
     const image = await this.mirrors?.images.inspect(dir);
     await registers.create(image === undefined ? value : withImage(value, image));

@@ -59,7 +59,7 @@ export async function backups(given: string | undefined, options: Options, io: I
   return exitCode.ok;
 }
 
-/** Runs `hypercore restore APP`. Fails also if the data is restored, but a service does not serve with it. */
+/** Runs `hypercore restore APP`. Fails also if the data is restored, but a path cannot be read or a service does not serve. */
 export async function restore(
   given: string | undefined,
   options: Options & { yes?: true },
@@ -68,21 +68,25 @@ export async function restore(
   const application = await resolveApplication(given, { options, io });
   const { folders, ...request } = await confirmRestore(application, options, io);
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: RESTORING });
-  const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
-    // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
-    action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,
-    options,
-    io,
-  });
+  const { atMs, unchanged, problems, stoppedServices, advice, ...response } = await call(
+    (apps, call) => apps.restore(request, call),
+    {
+      // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
+      action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,
+      options,
+      io,
+    },
+  );
   const at = formatTime(atMs);
-  const volumes = response.volumes.map(({ name, node, keptAs }) => ({
+  const volumes = response.volumes.map(({ name, node, keptAs, isRecreated }) => ({
     name,
     node,
     keptAs: keptAs || undefined,
+    ...isRecreated && { isRecreated },
   }));
   const text = [
-    ...volumes.map(({ name, node, keptAs }) =>
-      `${name} on ${node} is restored${
+    ...volumes.map(({ name, node, keptAs, isRecreated }) =>
+      `${name} on ${node} is restored${isRecreated ? "; it had been deleted" : ""}${
         keptAs === undefined ? "" : `; the replaced data is kept as ${keptAs}`
       }`
     ),
@@ -93,10 +97,11 @@ export async function restore(
     ...folders.map((path) =>
       `a shell in ${path} needs "cd ." now; services keep their images and settings until the next "hypercore up"`
     ),
+    ...advice,
   ];
   await io.out(
     options.json
-      ? `${JSON.stringify({ application, at, volumes, unchanged, problems })}\n`
+      ? `${JSON.stringify({ application, at, volumes, unchanged, problems, stoppedServices, advice })}\n`
       : formatLines(text),
   );
   if (problems.length === 0) return exitCode.ok;
@@ -104,7 +109,10 @@ export async function restore(
   return exitCode.failed;
 }
 
-/** Asks before a restore replaces covered folders. Returns these, and the request for the restore point that the user has seen. */
+/**
+ * Asks before a restore replaces managed directories, and if the restore point records no images. Returns these directories, and the
+ * request for the restore point that the user has seen.
+ */
 async function confirmRestore(application: string, options: Options & { yes?: true }, io: Io) {
   const action = `Cannot restore "${application}"`;
   const { moments, coveredFolders, offsite } = await restorePoints(application, {
@@ -114,22 +122,42 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   });
   const moment = moments[indexAsOf(moments, options.at || Infinity)];
   const folders = moment?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
-  if (moment === undefined || folders.length === 0) {
-    return { application, atMs: BigInt(options.at ?? 0), offsite, folders };
+  if (moment === undefined || (folders.length === 0 && moment.hasImages)) {
+    return {
+      application,
+      atMs: BigInt(options.at ?? 0),
+      offsite,
+      folders,
+      acceptsUnknownImages: options.yes,
+    };
   }
-  await io.err(formatLines([
-    `All files in ${folders.join(", ")} go back to ${
-      formatTime(moment.atMs)
-    }, also Compose files, .env and .git.`,
-    'The present ones are kept in a new volume. "hypercore cp --at" fetches single files instead.',
-  ]));
+  const at = formatTime(moment.atMs);
+  if (folders.length > 0) {
+    await io.err(formatLines([
+      `All files in ${folders.join(", ")} go back to ${at}, also Compose files, .env and .git.`,
+      'The present ones are kept in a new volume. "hypercore cp --at" fetches single files instead.',
+    ]));
+  }
+  if (!moment.hasImages) {
+    await io.err(formatLines([
+      `The restore point of ${at} does not record which images the services had.`,
+      "Running services start again with their present images, and a newer version may migrate the restored data.",
+      `If you have updated an image since then, run "hypercore stop ${application}" before the restore.`,
+    ]));
+  }
   if (!options.yes) {
     if (!io.stdinIsTerminal) {
       throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
     }
     if (!await isConfirmed("Continue?", io)) throw new CommandError(`${action}: nothing was changed`);
   }
-  return { application, atMs: moment.atMs, offsite, folders };
+  return {
+    application,
+    atMs: moment.atMs,
+    offsite,
+    folders,
+    acceptsUnknownImages: options.yes || !moment.hasImages,
+  };
 }
 
 /** Lists the restore points on the nodes. Lists the offsite ones instead on request, on a single machine, or if no other is old enough. */

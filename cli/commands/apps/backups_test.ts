@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { against } from "../../testing/against.ts";
 
 const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
-const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"] };
+const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"], hasImages: true };
 
 Deno.test("backup prints the time and the folders that it lacks, and backups lists it", async () => {
   const apps = {
@@ -46,6 +46,23 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
     assert.match(refused.err, /is not a time such as/);
   }
   assert.deepEqual(asked, [atMs, 0n]);
+});
+
+Deno.test("restore asks if a restore point records no images, and --yes answers", async () => {
+  const accepted: boolean[] = [];
+  const apps = {
+    listBackups: () => ({ moments: [{ ...moment, hasImages: false }] }),
+    restore(request: { acceptsUnknownImages: boolean }) {
+      accepted.push(request.acceptsUnknownImages);
+      return { atMs };
+    },
+  };
+  const asked = await against({ apps }, ["restore", "shop"]);
+  assert.match(asked.err, /does not record which images[^]*no terminal to ask; --yes confirms it/);
+  assert.deepEqual([asked.code, accepted], [2, []]);
+  const confirmed = await against({ apps }, ["restore", "shop", "--yes"]);
+  assert.match(confirmed.err, /does not record which images/);
+  assert.deepEqual([confirmed.code, accepted], [0, [true]]);
 });
 
 Deno.test("apps shows that an application was restored", async () => {

@@ -312,7 +312,7 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(onlyFlag(new Option("--offsite", "take an offsite backup (default: if the nodes have none)")))
-    .addOption(onlyFlag(new Option("-y, --yes", "replace covered folders without asking")))
+    .addOption(onlyFlag(new Option("-y, --yes", "do not ask about managed directories or unknown images")))
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
   command("acknowledge", "dismiss the notice that an application was restored")
     .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));

@@ -23,7 +23,7 @@ import { checkChoices } from "./mounts/kept.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { planHome } from "./mounts/home.ts";
-import { confirmGrants } from "./mounts/home_questions.ts";
+import { confirmGrants, confirmOlderJob } from "./mounts/home_questions.ts";
 import { knownFolders } from "./mounts/known_folders.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
@@ -76,6 +76,7 @@ export async function startServiceJob(
   const mounting = { ...command, ...kind, project };
   if (isRootOnNode(command)) await refuseDockerWriters(application.services, mounting);
   checkChoices(application.services, options);
+  await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });
   const mounts = await planJobMounts(mounting);
   const consent = await askForJob(mounts, { ...mounting, flags });
@@ -199,7 +200,7 @@ async function provide(
     api,
     application,
     action,
-    call: (call) => api.client(AppService).start({ application, services }, call),
+    call: (call) => api.client(AppService).start({ application, services, areDependencies: true }, call),
   }, io);
 }
 

@@ -6,9 +6,10 @@ import { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.t
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { until } from "../../support/until.ts";
 import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
-import { startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
 import { MemoryHolder } from "../../../runtime/mirror/testing/memory_holder.ts";
-import { isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { copiesOf, isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
 
 /** Runs a command line that must succeed, and returns its output as JSON. */
@@ -115,4 +116,49 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     await until("it runs", () => lost.runsOn(voter));
     assert.deepEqual([lost.inSync(voter), lost.rows(voter)], [[voter.name], ["saved"]]);
   });
+});
+
+for (const source of ["nodes", "offsite"]) {
+  Deno.test(`a deleted mirrored volume gets its copies back from a backup: ${source}`, async () => {
+    await using shop = new MirroredShop();
+    await using stack = new AsyncDisposableStack();
+    const { holder, mirror, voter } = await shop.start();
+    await shop.commit(holder, "saved");
+    if (source === "offsite") {
+      await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
+    }
+    await cli(holder, source === "offsite" ? "offsite backup" : "backup shop");
+    await Array.fromAsync(clientOf(voter, AppService).remove({ application: "shop", removeVolumes: true }));
+    await untilRecordsAgree(shop.nodes);
+    const copiesInSync = ({ running }: TestNode) =>
+      running.volumeRecords.registers(VOLUME).flatMap(copiesOf).filter(({ isInSync }) => isInSync).length;
+
+    const { volumes } = await cli(mirror, "restore shop");
+    assert.deepEqual(volumes, [{ name: VOLUME, node: holder.name, isRecreated: true }]);
+    assert.deepEqual([shop.rows(holder), copiesInSync(holder)], [["saved"], 2]);
+
+    await shop.commit(holder, "undone");
+    await cli(voter, "restore shop");
+    assert.deepEqual([shop.rows(holder), copiesInSync(holder)], [["saved"], 2]);
+    const { copies } = await clientOf(holder, AppService).getProtection({
+      application: "shop",
+      volumes: [VOLUME],
+    });
+    assert.equal(copies, 2);
+  });
+}
+
+Deno.test("a service that a restore has left stopped does not fail over", async () => {
+  await using shop = new MirroredShop();
+  const { holder, mirror, voter } = await shop.start();
+  await cli(holder, "backup shop");
+  for (const { engine } of shop.nodes) engine.digests.set("db:2", `sha256:${"2".repeat(64)}`);
+  await shop.deploy("db:2");
+  await shop.untilProtected();
+  assert.deepEqual((await cli(voter, "restore shop")).stoppedServices, ["db"]);
+  await untilRecordsAgree(shop.nodes);
+  shop.fail(holder);
+  await cli(voter, `node lost ${holder.name} --yes`);
+  const { applications: [{ status }] } = await clientOf(voter, AppService).list({ application: "shop" });
+  assert.deepEqual([status, shop.runsOn(mirror), shop.runsOn(voter)], ["stopped", false, false]);
 });

@@ -32,7 +32,9 @@ for (const names of [["n1"], ["n1", "n2"]]) {
         mounts: [{ type: "volume", source: `shop_${name}`, target: "/data" }],
       },
     }));
-    await Array.fromAsync(clientOf(nodes[0], AppService).deploy({ application: { name: "shop", services } }));
+    const deploy = () =>
+      Array.fromAsync(clientOf(nodes[0], AppService).deploy({ application: { name: "shop", services } }));
+    await deploy();
     const dirs = nodes.map(({ dataDir, name }) => `${dataDir}/volumes/shop_${name}/data`);
     for (const dir of dirs) await Deno.mkdir(dir, { recursive: true });
     const write = (text: string) => dirs.forEach((dir) => Deno.writeTextFileSync(`${dir}/text`, text));
@@ -52,5 +54,22 @@ for (const names of [["n1"], ["n1", "n2"]]) {
     const [{ at }] = JSON.parse(await run("backups shop --offsite --json"));
     await run(`restore shop --offsite --at ${at}`);
     assertHas("one");
+
+    await run("remove shop --volumes");
+    await untilRecordsAgree(nodes);
+    assert.match(await run("restore shop"), /shop_n1 on n1 is restored; it had been deleted/);
+    assertHas("two");
+    write("while down");
+    await run("offsite backup");
+
+    for (const { engine } of nodes) engine.digests.set("web:2", `sha256:${"2".repeat(64)}`);
+    services[0].template.imageRef = "web:2";
+    await deploy();
+    write("migrated");
+    assert.match(
+      await run("restore shop"),
+      /n1 stays stopped: it has the image web:2, but the backup was made with web:1/,
+    );
+    assertHas("while down");
   });
 }

@@ -126,6 +126,7 @@ export class StoreMember {
         nowMs,
       })),
       workloadSecrets: { check: () => Promise.resolve() },
+      dataImages: { noteRemoval: () => Promise.resolve() },
       leftVolumes: { find: () => [] },
       preflight: {
         check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),

@@ -58,7 +58,7 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, moment: { atMs, volumes, nodes, isLost }, folders }: {
+  { application, moment: { atMs, volumes, nodes, isLost, hasImages }, folders }: {
     application: string;
     moment: AppMoment;
     folders: string[];
@@ -77,11 +77,14 @@ function RestorePoint(
             title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
             confirm={`Restore ${application}`}
             run={async (_form, { signal }) => {
-              const done = await api.apps.restore({ application, atMs }, { signal });
+              const done = await api.apps.restore({ application, atMs, acceptsUnknownImages: !hasImages }, {
+                signal,
+              });
               return [
                 `${application} was restored from the backup of ` +
                 `${new Date(Number(done.atMs)).toLocaleString()}`,
                 ...done.problems,
+                ...done.advice,
                 ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
                 ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
               ].join("; ");
@@ -89,6 +92,12 @@ function RestorePoint(
           >
             {folders.length > 0 && (
               <p>All files in {folders.join(", ")} go back, also Compose files, .env and .git.</p>
+            )}
+            {!hasImages && (
+              <p>
+                This backup does not record the images. Services start again with their present images, which
+                may migrate the data.
+              </p>
             )}
             <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
           </ActionButton>

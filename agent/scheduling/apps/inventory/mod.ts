@@ -123,7 +123,7 @@ export class AppInventory {
     const claims = claimsOf(application, this.#options);
     const { volumes: directories, origins, outdated } = store.folders(application);
     const usedIds = new Set(appVolumes.used(application).map(({ id }) => id));
-    const isListed = (name: string) => isNamedAfter(application, name) || claims.volumes.includes(name);
+    const isListed = this.listsName(application, claims);
     const registers = volumeRecords.registers().filter(({ id, name, holder }) =>
       (isListed(name) || isListed(setAsideFrom(name) ?? "")) && (holder !== "" || backupRecords.hasKey(id))
     );
@@ -155,6 +155,11 @@ export class AppInventory {
       });
     });
     return volumes.sort((a, b) => compareTexts(a.name, b.name) || a.createdAtMs - b.createdAtMs);
+  }
+
+  /** Returns a test for the names of an application's volumes. It also holds for deleted volumes that only offsite backups still name. */
+  listsName(application: string, claims = claimsOf(application, this.#options)): (name: string) => boolean {
+    return (name) => isNamedAfter(application, name) || claims.volumes.includes(name);
   }
 
   /** Returns the managed directories on the home node and on former home nodes, without those of nodes that were declared lost. */

@@ -6,7 +6,7 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Consent } from "../consent.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment, Mounting } from "../deployment.ts";
 import { insist } from "../question.ts";
 import { type AtHome, mountedPaths } from "./home.ts";
 import { rootAccess } from "./root.ts";
@@ -14,9 +14,8 @@ import { rootAccess } from "./root.ts";
 /** Asks before a deployment undoes what `update` has done. Throws like {@linkcode insist}. */
 export async function confirmReverts(deployment: Deployment): Promise<void> {
   const { project: { application }, known, services, isAtHome } = deployment;
-  const reverted = (known.folders?.updatedImages ?? []).filter(({ service, deployed, present }) =>
-    deployed !== present && (services.length === 0 || services.includes(service)) &&
-    application.services.some(({ name, template }) => name === service && template!.imageRef === deployed)
+  const reverted = staleImages(deployment).filter(({ service }) =>
+    services.length === 0 || services.includes(service)
   );
   if (!isAtHome || reverted.length === 0 || (application.merge?.keepsExisting && known.isDeployed)) return;
   const lines = reverted.map(({ service, deployed, present }) =>
@@ -27,6 +26,31 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
     reason: "that reverts an image, which --yes does not allow",
     advice: `write ${reverted[0].present} into the Compose file, or answer at a terminal`,
   });
+}
+
+/** Asks before `run` starts the image of the Compose file on data that the image of an `update` has used since. Throws like {@linkcode insist}. */
+export async function confirmOlderJob(service: string, job: Mounting): Promise<void> {
+  const stale = staleImages(job).find((each) => each.service === service);
+  if (stale === undefined) return;
+  const { deployed, present } = stale;
+  await insist(
+    formatLines([
+      `! the job runs ${deployed} on the data of ${service}, which "hypercore update" has given ${present}`,
+    ]),
+    {
+      ...job,
+      reason: "that starts an earlier image on live data, which --yes does not allow",
+      advice: `write ${present} into the Compose file, or answer at a terminal`,
+    },
+  );
+}
+
+/** Returns the services whose Compose file still names the image that `update` has replaced. */
+function staleImages({ project: { application }, known }: Pick<Mounting, "project" | "known">) {
+  return (known.folders?.updatedImages ?? []).filter(({ service, deployed, present }) =>
+    deployed !== present &&
+    application.services.some(({ name, template }) => name === service && template!.imageRef === deployed)
+  );
 }
 
 /**

@@ -4,13 +4,15 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { ServiceImage } from "./app_pb.ts";
+import { file_hypercore_v1_app } from "./app_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/backup.proto.
  */
 export const file_hypercore_v1_backup: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvYmFja3VwLnByb3RvEgxoeXBlcmNvcmUudjEiMwoTQ3JlYXRlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDAoEbm9kZRgCIAEoCSJGChRDcmVhdGVCYWNrdXBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCRIQCgh3YXJuaW5ncxgDIAMoCSJVChRSZXN0b3JlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFYXRfbXMYAiABKAMSEAoIbmV3X25hbWUYAyABKAkSDAoEbm9kZRgEIAEoCSJEChVSZXN0b3JlQmFja3VwUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiJgoUUmVtb3ZlQmFja3Vwc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIhcKFVJlbW92ZUJhY2t1cHNSZXNwb25zZSKsAQoNQmFja3VwQ2F0YWxvZxISCgpyZXBvc2l0b3J5GAEgASgJEiUKB2JhY2t1cHMYAiADKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEhQKDHBydW5lZF9hdF9tcxgDIAEoAxIiCgRsb3N0GAQgAygLMhQuaHlwZXJjb3JlLnYxLkJhY2t1cBImCgdyZWFkaW5nGAUgASgLMhUuaHlwZXJjb3JlLnYxLlJlYWRpbmciVQoHUmVhZGluZxIRCglyZWFkX3BhcnQYASABKA0SEgoKcmVhZF9hdF9tcxgCIAEoAxIPCgdkYW1hZ2VkGAMgAygJEhIKCnVucmVhZGFibGUYBCADKAkiawoGQmFja3VwEhAKCHNuYXBzaG90GAEgASgJEg0KBWF0X21zGAIgASgDEhAKCHdvcmtsb2FkGAMgASgJEg4KBnRhcmdldBgEIAEoCRIPCgd2b2x1bWVzGAUgAygJEg0KBW1vdW50GAYgASgJIiUKE0xpc3RDYXRhbG9nc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIlcKFExpc3RDYXRhbG9nc1Jlc3BvbnNlEi0KCGNhdGFsb2dzGAEgAygLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENhdGFsb2cSEAoIY2xvY2tfbXMYAiABKAMiqAEKFENoYW5nZUNhdGFsb2dSZXF1ZXN0EhIKCnJlcG9zaXRvcnkYASABKAkSIwoFYWRkZWQYAiABKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEg8KB3JlbW92ZWQYAyADKAkSFAoMcHJ1bmVkX2F0X21zGAQgASgDEgwKBGxvc3QYBSADKAkSDgoGaGVhbGVkGAYgAygJEhIKCmlzX3N1c3BlY3QYByABKAgiRQoVQ2hhbmdlQ2F0YWxvZ1Jlc3BvbnNlEiwKB2NhdGFsb2cYASABKAsyGy5oeXBlcmNvcmUudjEuQmFja3VwQ2F0YWxvZyI2Cg9SZWFkQmFja1JlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIPCgdpc19mdWxsGAIgASgIIkAKEFJlYWRCYWNrUmVzcG9uc2USLAoHY2F0YWxvZxgBIAEoCzIbLmh5cGVyY29yZS52MS5CYWNrdXBDYXRhbG9nIjoKDlJlcG9zaXRvcnlGaWxlEgwKBHR5cGUYASABKAkSDAoEbmFtZRgCIAEoCRIMCgRzaXplGAMgASgEIjQKEExpc3RGaWxlc1JlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIMCgR0eXBlGAIgASgJIkAKEUxpc3RGaWxlc1Jlc3BvbnNlEisKBWZpbGVzGAEgAygLMhwuaHlwZXJjb3JlLnYxLlJlcG9zaXRvcnlGaWxlInEKD1JlYWRGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUSDgoGb2Zmc2V0GAMgASgEEg4KBmxlbmd0aBgEIAEoBCIgChBSZWFkRmlsZVJlc3BvbnNlEgwKBGRhdGEYASABKAwiYAoQV3JpdGVGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUSDAoEZGF0YRgDIAEoDCITChFXcml0ZUZpbGVSZXNwb25zZSJTChFSZW1vdmVGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUiFAoSUmVtb3ZlRmlsZVJlc3BvbnNlIjkKDU1pcnJvclJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIUCgxmcm9tX25vZGVfaWQYAiABKAkiEAoOTWlycm9yUmVzcG9uc2UiLQoXUmVtb3ZlUmVwb3NpdG9yeVJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCSIaChhSZW1vdmVSZXBvc2l0b3J5UmVzcG9uc2UiHQoJQmFja3VwS2V5EhAKCHBhc3N3b3JkGAEgASgJIkwKC0JhY2t1cFBsYWNlEhEKCW5vZGVfbmFtZRgBIAEoCRIqCgZkYW1hZ2UYAiABKAsyGi5oeXBlcmNvcmUudjEuQmFja3VwRGFtYWdlIloKDEJhY2t1cERhbWFnZRIMCgRsb3N0GAEgASgNEhYKDmlzX25ld2VzdF9sb3N0GAIgASgIEhMKC2ZvdW5kX2F0X21zGAMgASgDEg8KB3Byb2JsZW0YBCABKAkyigIKDUJhY2t1cFNlcnZpY2USTwoGQ3JlYXRlEiEuaHlwZXJjb3JlLnYxLkNyZWF0ZUJhY2t1cFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuQ3JlYXRlQmFja3VwUmVzcG9uc2USUgoHUmVzdG9yZRIiLmh5cGVyY29yZS52MS5SZXN0b3JlQmFja3VwUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXN0b3JlQmFja3VwUmVzcG9uc2USVAoJUmVtb3ZlQWxsEiIuaHlwZXJjb3JlLnYxLlJlbW92ZUJhY2t1cHNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZUJhY2t1cHNSZXNwb25zZTL1BQoRUmVwb3NpdG9yeVNlcnZpY2USVQoMTGlzdENhdGFsb2dzEiEuaHlwZXJjb3JlLnYxLkxpc3RDYXRhbG9nc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENhdGFsb2dzUmVzcG9uc2USWAoNQ2hhbmdlQ2F0YWxvZxIiLmh5cGVyY29yZS52MS5DaGFuZ2VDYXRhbG9nUmVxdWVzdBojLmh5cGVyY29yZS52MS5DaGFuZ2VDYXRhbG9nUmVzcG9uc2USSQoIUmVhZEJhY2sSHS5oeXBlcmNvcmUudjEuUmVhZEJhY2tSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRCYWNrUmVzcG9uc2USTgoJTGlzdEZpbGVzEh4uaHlwZXJjb3JlLnYxLkxpc3RGaWxlc1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuTGlzdEZpbGVzUmVzcG9uc2UwARJLCghSZWFkRmlsZRIdLmh5cGVyY29yZS52MS5SZWFkRmlsZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZEZpbGVSZXNwb25zZTABEk4KCVdyaXRlRmlsZRIeLmh5cGVyY29yZS52MS5Xcml0ZUZpbGVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLldyaXRlRmlsZVJlc3BvbnNlKAESTwoKUmVtb3ZlRmlsZRIfLmh5cGVyY29yZS52MS5SZW1vdmVGaWxlUmVxdWVzdBogLmh5cGVyY29yZS52MS5SZW1vdmVGaWxlUmVzcG9uc2USQwoGTWlycm9yEhsuaHlwZXJjb3JlLnYxLk1pcnJvclJlcXVlc3QaHC5oeXBlcmNvcmUudjEuTWlycm9yUmVzcG9uc2USYQoQUmVtb3ZlUmVwb3NpdG9yeRIlLmh5cGVyY29yZS52MS5SZW1vdmVSZXBvc2l0b3J5UmVxdWVzdBomLmh5cGVyY29yZS52MS5SZW1vdmVSZXBvc2l0b3J5UmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChloeXBlcmNvcmUvdjEvYmFja3VwLnByb3RvEgxoeXBlcmNvcmUudjEiMwoTQ3JlYXRlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDAoEbm9kZRgCIAEoCSJGChRDcmVhdGVCYWNrdXBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCRIQCgh3YXJuaW5ncxgDIAMoCSJVChRSZXN0b3JlQmFja3VwUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFYXRfbXMYAiABKAMSEAoIbmV3X25hbWUYAyABKAkSDAoEbm9kZRgEIAEoCSJEChVSZXN0b3JlQmFja3VwUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiJgoUUmVtb3ZlQmFja3Vwc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJIhcKFVJlbW92ZUJhY2t1cHNSZXNwb25zZSK3AgoNQmFja3VwQ2F0YWxvZxISCgpyZXBvc2l0b3J5GAEgASgJEiUKB2JhY2t1cHMYAiADKAsyFC5oeXBlcmNvcmUudjEuQmFja3VwEhQKDHBydW5lZF9hdF9tcxgDIAEoAxIiCgRsb3N0GAQgAygLMhQuaHlwZXJjb3JlLnYxLkJhY2t1cBImCgdyZWFkaW5nGAUgASgLMhUuaHlwZXJjb3JlLnYxLlJlYWRpbmcSOwoIY29udGV4dHMYBiADKAsyKS5oeXBlcmNvcmUudjEuQmFja3VwQ2F0YWxvZy5Db250ZXh0c0VudHJ5GkwKDUNvbnRleHRzRW50cnkSCwoDa2V5GAEgASgJEioKBXZhbHVlGAIgASgLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENvbnRleHQ6AjgBIlUKB1JlYWRpbmcSEQoJcmVhZF9wYXJ0GAEgASgNEhIKCnJlYWRfYXRfbXMYAiABKAMSDwoHZGFtYWdlZBgDIAMoCRISCgp1bnJlYWRhYmxlGAQgAygJInwKBkJhY2t1cBIQCghzbmFwc2hvdBgBIAEoCRINCgVhdF9tcxgCIAEoAxIQCgh3b3JrbG9hZBgDIAEoCRIOCgZ0YXJnZXQYBCABKAkSDwoHdm9sdW1lcxgFIAMoCRINCgVtb3VudBgGIAEoCRIPCgdjb250ZXh0GAcgASgJIlcKDUJhY2t1cENvbnRleHQSDwoHbm9kZV9pZBgBIAEoCRI1CgxhcHBsaWNhdGlvbnMYAiADKAsyHy5oeXBlcmNvcmUudjEuQmFja3VwQXBwbGljYXRpb24iYQoRQmFja3VwQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRIqCgZpbWFnZXMYAiADKAsyGi5oeXBlcmNvcmUudjEuU2VydmljZUltYWdlEhIKCnZvbHVtZV9pZHMYAyADKAkiJQoTTGlzdENhdGFsb2dzUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiVwoUTGlzdENhdGFsb2dzUmVzcG9uc2USLQoIY2F0YWxvZ3MYASADKAsyGy5oeXBlcmNvcmUudjEuQmFja3VwQ2F0YWxvZxIQCghjbG9ja19tcxgCIAEoAyLWAQoUQ2hhbmdlQ2F0YWxvZ1JlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIjCgVhZGRlZBgCIAEoCzIULmh5cGVyY29yZS52MS5CYWNrdXASDwoHcmVtb3ZlZBgDIAMoCRIUCgxwcnVuZWRfYXRfbXMYBCABKAMSDAoEbG9zdBgFIAMoCRIOCgZoZWFsZWQYBiADKAkSEgoKaXNfc3VzcGVjdBgHIAEoCBIsCgdjb250ZXh0GAggASgLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENvbnRleHQiRQoVQ2hhbmdlQ2F0YWxvZ1Jlc3BvbnNlEiwKB2NhdGFsb2cYASABKAsyGy5oeXBlcmNvcmUudjEuQmFja3VwQ2F0YWxvZyI2Cg9SZWFkQmFja1JlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIPCgdpc19mdWxsGAIgASgIIkAKEFJlYWRCYWNrUmVzcG9uc2USLAoHY2F0YWxvZxgBIAEoCzIbLmh5cGVyY29yZS52MS5CYWNrdXBDYXRhbG9nIjoKDlJlcG9zaXRvcnlGaWxlEgwKBHR5cGUYASABKAkSDAoEbmFtZRgCIAEoCRIMCgRzaXplGAMgASgEIjQKEExpc3RGaWxlc1JlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIMCgR0eXBlGAIgASgJIkAKEUxpc3RGaWxlc1Jlc3BvbnNlEisKBWZpbGVzGAEgAygLMhwuaHlwZXJjb3JlLnYxLlJlcG9zaXRvcnlGaWxlInEKD1JlYWRGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUSDgoGb2Zmc2V0GAMgASgEEg4KBmxlbmd0aBgEIAEoBCIgChBSZWFkRmlsZVJlc3BvbnNlEgwKBGRhdGEYASABKAwiYAoQV3JpdGVGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUSDAoEZGF0YRgDIAEoDCITChFXcml0ZUZpbGVSZXNwb25zZSJTChFSZW1vdmVGaWxlUmVxdWVzdBISCgpyZXBvc2l0b3J5GAEgASgJEioKBGZpbGUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVwb3NpdG9yeUZpbGUiFAoSUmVtb3ZlRmlsZVJlc3BvbnNlIjkKDU1pcnJvclJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCRIUCgxmcm9tX25vZGVfaWQYAiABKAkiEAoOTWlycm9yUmVzcG9uc2UiLQoXUmVtb3ZlUmVwb3NpdG9yeVJlcXVlc3QSEgoKcmVwb3NpdG9yeRgBIAEoCSIaChhSZW1vdmVSZXBvc2l0b3J5UmVzcG9uc2UiHQoJQmFja3VwS2V5EhAKCHBhc3N3b3JkGAEgASgJIkwKC0JhY2t1cFBsYWNlEhEKCW5vZGVfbmFtZRgBIAEoCRIqCgZkYW1hZ2UYAiABKAsyGi5oeXBlcmNvcmUudjEuQmFja3VwRGFtYWdlIloKDEJhY2t1cERhbWFnZRIMCgRsb3N0GAEgASgNEhYKDmlzX25ld2VzdF9sb3N0GAIgASgIEhMKC2ZvdW5kX2F0X21zGAMgASgDEg8KB3Byb2JsZW0YBCABKAkyigIKDUJhY2t1cFNlcnZpY2USTwoGQ3JlYXRlEiEuaHlwZXJjb3JlLnYxLkNyZWF0ZUJhY2t1cFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuQ3JlYXRlQmFja3VwUmVzcG9uc2USUgoHUmVzdG9yZRIiLmh5cGVyY29yZS52MS5SZXN0b3JlQmFja3VwUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXN0b3JlQmFja3VwUmVzcG9uc2USVAoJUmVtb3ZlQWxsEiIuaHlwZXJjb3JlLnYxLlJlbW92ZUJhY2t1cHNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZUJhY2t1cHNSZXNwb25zZTL1BQoRUmVwb3NpdG9yeVNlcnZpY2USVQoMTGlzdENhdGFsb2dzEiEuaHlwZXJjb3JlLnYxLkxpc3RDYXRhbG9nc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENhdGFsb2dzUmVzcG9uc2USWAoNQ2hhbmdlQ2F0YWxvZxIiLmh5cGVyY29yZS52MS5DaGFuZ2VDYXRhbG9nUmVxdWVzdBojLmh5cGVyY29yZS52MS5DaGFuZ2VDYXRhbG9nUmVzcG9uc2USSQoIUmVhZEJhY2sSHS5oeXBlcmNvcmUudjEuUmVhZEJhY2tSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRCYWNrUmVzcG9uc2USTgoJTGlzdEZpbGVzEh4uaHlwZXJjb3JlLnYxLkxpc3RGaWxlc1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuTGlzdEZpbGVzUmVzcG9uc2UwARJLCghSZWFkRmlsZRIdLmh5cGVyY29yZS52MS5SZWFkRmlsZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZEZpbGVSZXNwb25zZTABEk4KCVdyaXRlRmlsZRIeLmh5cGVyY29yZS52MS5Xcml0ZUZpbGVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLldyaXRlRmlsZVJlc3BvbnNlKAESTwoKUmVtb3ZlRmlsZRIfLmh5cGVyY29yZS52MS5SZW1vdmVGaWxlUmVxdWVzdBogLmh5cGVyY29yZS52MS5SZW1vdmVGaWxlUmVzcG9uc2USQwoGTWlycm9yEhsuaHlwZXJjb3JlLnYxLk1pcnJvclJlcXVlc3QaHC5oeXBlcmNvcmUudjEuTWlycm9yUmVzcG9uc2USYQoQUmVtb3ZlUmVwb3NpdG9yeRIlLmh5cGVyY29yZS52MS5SZW1vdmVSZXBvc2l0b3J5UmVxdWVzdBomLmh5cGVyY29yZS52MS5SZW1vdmVSZXBvc2l0b3J5UmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_app]);
 
 /**
  * @generated from message hypercore.v1.CreateBackupRequest
@@ -210,6 +212,13 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
    * @generated from field: hypercore.v1.Reading reading = 5;
    */
   reading?: Reading | undefined;
+
+  /**
+   * By the keys in Backup.context. Most backups have the same context as the backup before, so each is stored only once.
+   *
+   * @generated from field: map<string, hypercore.v1.BackupContext> contexts = 6;
+   */
+  contexts: { [key: string]: BackupContext };
 };
 
 /**
@@ -302,6 +311,13 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
    * @generated from field: string mount = 6;
    */
   mount: string;
+
+  /**
+   * Key in BackupCatalog.contexts. Empty if a node with version 0.4.0 made the backup, or has rewritten the catalog since.
+   *
+   * @generated from field: string context = 7;
+   */
+  context: string;
 };
 
 /**
@@ -310,6 +326,61 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
  */
 export const BackupSchema: GenMessage<Backup> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 8);
+
+/**
+ * Where a volume was, and what used it, at the time of a backup.
+ *
+ * @generated from message hypercore.v1.BackupContext
+ */
+export type BackupContext = Message<"hypercore.v1.BackupContext"> & {
+  /**
+   * @generated from field: string node_id = 1;
+   */
+  nodeId: string;
+
+  /**
+   * @generated from field: repeated hypercore.v1.BackupApplication applications = 2;
+   */
+  applications: BackupApplication[];
+};
+
+/**
+ * Describes the message hypercore.v1.BackupContext.
+ * Use `create(BackupContextSchema)` to create a new message.
+ */
+export const BackupContextSchema: GenMessage<BackupContext> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 9);
+
+/**
+ * @generated from message hypercore.v1.BackupApplication
+ */
+export type BackupApplication = Message<"hypercore.v1.BackupApplication"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The images that had last run on the data, for all services. A service without volumes can migrate a database too.
+   *
+   * @generated from field: repeated hypercore.v1.ServiceImage images = 2;
+   */
+  images: ServiceImage[];
+
+  /**
+   * The volumes that a complete restore point of the application needed at that time.
+   *
+   * @generated from field: repeated string volume_ids = 3;
+   */
+  volumeIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.BackupApplication.
+ * Use `create(BackupApplicationSchema)` to create a new message.
+ */
+export const BackupApplicationSchema: GenMessage<BackupApplication> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_backup, 10);
 
 /**
  * @generated from message hypercore.v1.ListCatalogsRequest
@@ -328,7 +399,7 @@ export type ListCatalogsRequest = Message<"hypercore.v1.ListCatalogsRequest"> & 
  * Use `create(ListCatalogsRequestSchema)` to create a new message.
  */
 export const ListCatalogsRequestSchema: GenMessage<ListCatalogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 9);
+  messageDesc(file_hypercore_v1_backup, 11);
 
 /**
  * @generated from message hypercore.v1.ListCatalogsResponse
@@ -352,7 +423,7 @@ export type ListCatalogsResponse = Message<"hypercore.v1.ListCatalogsResponse"> 
  * Use `create(ListCatalogsResponseSchema)` to create a new message.
  */
 export const ListCatalogsResponseSchema: GenMessage<ListCatalogsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 10);
+  messageDesc(file_hypercore_v1_backup, 12);
 
 /**
  * @generated from message hypercore.v1.ChangeCatalogRequest
@@ -402,6 +473,13 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
    * @generated from field: bool is_suspect = 7;
    */
   isSuspect: boolean;
+
+  /**
+   * Stored under the key added.context.
+   *
+   * @generated from field: hypercore.v1.BackupContext context = 8;
+   */
+  context?: BackupContext | undefined;
 };
 
 /**
@@ -409,7 +487,7 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
  * Use `create(ChangeCatalogRequestSchema)` to create a new message.
  */
 export const ChangeCatalogRequestSchema: GenMessage<ChangeCatalogRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 11);
+  messageDesc(file_hypercore_v1_backup, 13);
 
 /**
  * @generated from message hypercore.v1.ChangeCatalogResponse
@@ -426,7 +504,7 @@ export type ChangeCatalogResponse = Message<"hypercore.v1.ChangeCatalogResponse"
  * Use `create(ChangeCatalogResponseSchema)` to create a new message.
  */
 export const ChangeCatalogResponseSchema: GenMessage<ChangeCatalogResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 12);
+  messageDesc(file_hypercore_v1_backup, 14);
 
 /**
  * @generated from message hypercore.v1.ReadBackRequest
@@ -450,7 +528,7 @@ export type ReadBackRequest = Message<"hypercore.v1.ReadBackRequest"> & {
  * Use `create(ReadBackRequestSchema)` to create a new message.
  */
 export const ReadBackRequestSchema: GenMessage<ReadBackRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 13);
+  messageDesc(file_hypercore_v1_backup, 15);
 
 /**
  * @generated from message hypercore.v1.ReadBackResponse
@@ -467,7 +545,7 @@ export type ReadBackResponse = Message<"hypercore.v1.ReadBackResponse"> & {
  * Use `create(ReadBackResponseSchema)` to create a new message.
  */
 export const ReadBackResponseSchema: GenMessage<ReadBackResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 14);
+  messageDesc(file_hypercore_v1_backup, 16);
 
 /**
  * @generated from message hypercore.v1.RepositoryFile
@@ -498,7 +576,7 @@ export type RepositoryFile = Message<"hypercore.v1.RepositoryFile"> & {
  * Use `create(RepositoryFileSchema)` to create a new message.
  */
 export const RepositoryFileSchema: GenMessage<RepositoryFile> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 15);
+  messageDesc(file_hypercore_v1_backup, 17);
 
 /**
  * @generated from message hypercore.v1.ListFilesRequest
@@ -520,7 +598,7 @@ export type ListFilesRequest = Message<"hypercore.v1.ListFilesRequest"> & {
  * Use `create(ListFilesRequestSchema)` to create a new message.
  */
 export const ListFilesRequestSchema: GenMessage<ListFilesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 16);
+  messageDesc(file_hypercore_v1_backup, 18);
 
 /**
  * @generated from message hypercore.v1.ListFilesResponse
@@ -537,7 +615,7 @@ export type ListFilesResponse = Message<"hypercore.v1.ListFilesResponse"> & {
  * Use `create(ListFilesResponseSchema)` to create a new message.
  */
 export const ListFilesResponseSchema: GenMessage<ListFilesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 17);
+  messageDesc(file_hypercore_v1_backup, 19);
 
 /**
  * @generated from message hypercore.v1.ReadFileRequest
@@ -571,7 +649,7 @@ export type ReadFileRequest = Message<"hypercore.v1.ReadFileRequest"> & {
  * Use `create(ReadFileRequestSchema)` to create a new message.
  */
 export const ReadFileRequestSchema: GenMessage<ReadFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 18);
+  messageDesc(file_hypercore_v1_backup, 20);
 
 /**
  * @generated from message hypercore.v1.ReadFileResponse
@@ -588,7 +666,7 @@ export type ReadFileResponse = Message<"hypercore.v1.ReadFileResponse"> & {
  * Use `create(ReadFileResponseSchema)` to create a new message.
  */
 export const ReadFileResponseSchema: GenMessage<ReadFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 19);
+  messageDesc(file_hypercore_v1_backup, 21);
 
 /**
  * @generated from message hypercore.v1.WriteFileRequest
@@ -615,7 +693,7 @@ export type WriteFileRequest = Message<"hypercore.v1.WriteFileRequest"> & {
  * Use `create(WriteFileRequestSchema)` to create a new message.
  */
 export const WriteFileRequestSchema: GenMessage<WriteFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 20);
+  messageDesc(file_hypercore_v1_backup, 22);
 
 /**
  * @generated from message hypercore.v1.WriteFileResponse
@@ -628,7 +706,7 @@ export type WriteFileResponse = Message<"hypercore.v1.WriteFileResponse"> & {
  * Use `create(WriteFileResponseSchema)` to create a new message.
  */
 export const WriteFileResponseSchema: GenMessage<WriteFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 21);
+  messageDesc(file_hypercore_v1_backup, 23);
 
 /**
  * @generated from message hypercore.v1.RemoveFileRequest
@@ -650,7 +728,7 @@ export type RemoveFileRequest = Message<"hypercore.v1.RemoveFileRequest"> & {
  * Use `create(RemoveFileRequestSchema)` to create a new message.
  */
 export const RemoveFileRequestSchema: GenMessage<RemoveFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 22);
+  messageDesc(file_hypercore_v1_backup, 24);
 
 /**
  * @generated from message hypercore.v1.RemoveFileResponse
@@ -663,7 +741,7 @@ export type RemoveFileResponse = Message<"hypercore.v1.RemoveFileResponse"> & {
  * Use `create(RemoveFileResponseSchema)` to create a new message.
  */
 export const RemoveFileResponseSchema: GenMessage<RemoveFileResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 23);
+  messageDesc(file_hypercore_v1_backup, 25);
 
 /**
  * @generated from message hypercore.v1.MirrorRequest
@@ -685,7 +763,7 @@ export type MirrorRequest = Message<"hypercore.v1.MirrorRequest"> & {
  * Use `create(MirrorRequestSchema)` to create a new message.
  */
 export const MirrorRequestSchema: GenMessage<MirrorRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 24);
+  messageDesc(file_hypercore_v1_backup, 26);
 
 /**
  * @generated from message hypercore.v1.MirrorResponse
@@ -698,7 +776,7 @@ export type MirrorResponse = Message<"hypercore.v1.MirrorResponse"> & {
  * Use `create(MirrorResponseSchema)` to create a new message.
  */
 export const MirrorResponseSchema: GenMessage<MirrorResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 25);
+  messageDesc(file_hypercore_v1_backup, 27);
 
 /**
  * @generated from message hypercore.v1.RemoveRepositoryRequest
@@ -715,7 +793,7 @@ export type RemoveRepositoryRequest = Message<"hypercore.v1.RemoveRepositoryRequ
  * Use `create(RemoveRepositoryRequestSchema)` to create a new message.
  */
 export const RemoveRepositoryRequestSchema: GenMessage<RemoveRepositoryRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 26);
+  messageDesc(file_hypercore_v1_backup, 28);
 
 /**
  * @generated from message hypercore.v1.RemoveRepositoryResponse
@@ -728,7 +806,7 @@ export type RemoveRepositoryResponse = Message<"hypercore.v1.RemoveRepositoryRes
  * Use `create(RemoveRepositoryResponseSchema)` to create a new message.
  */
 export const RemoveRepositoryResponseSchema: GenMessage<RemoveRepositoryResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 27);
+  messageDesc(file_hypercore_v1_backup, 29);
 
 /**
  * Value of the sealed record backup-key/VOLUME_ID.
@@ -749,7 +827,7 @@ export type BackupKey = Message<"hypercore.v1.BackupKey"> & {
  * Use `create(BackupKeySchema)` to create a new message.
  */
 export const BackupKeySchema: GenMessage<BackupKey> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 28);
+  messageDesc(file_hypercore_v1_backup, 30);
 
 /**
  * Value of the record backup/VOLUME_ID@NODE_ID: the node stores backups of the volume.
@@ -775,7 +853,7 @@ export type BackupPlace = Message<"hypercore.v1.BackupPlace"> & {
  * Use `create(BackupPlaceSchema)` to create a new message.
  */
 export const BackupPlaceSchema: GenMessage<BackupPlace> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 29);
+  messageDesc(file_hypercore_v1_backup, 31);
 
 /**
  * What is wrong with the backups of a volume on one node.
@@ -815,7 +893,7 @@ export type BackupDamage = Message<"hypercore.v1.BackupDamage"> & {
  * Use `create(BackupDamageSchema)` to create a new message.
  */
 export const BackupDamageSchema: GenMessage<BackupDamage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_backup, 30);
+  messageDesc(file_hypercore_v1_backup, 32);
 
 /**
  * Backups of volumes, for clients. Implemented in agent/storage/backups/backup_service.ts.

@@ -12,7 +12,62 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/joint.proto.
  */
 export const file_hypercore_v1_joint: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSLIAQoKSm9pbnRPcmRlchIqCgZiYWNrdXAYASABKAsyGC5oeXBlcmNvcmUudjEuQmFja3VwVGFza0gAEiwKB3Jlc3RvcmUYAiABKAsyGS5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2tIABIpCgVyb3VuZBgDIAEoCzIYLmh5cGVyY29yZS52MS5Kb2ludFJvdW5kSAASLAoHb2Zmc2l0ZRgEIAEoCzIZLmh5cGVyY29yZS52MS5PZmZzaXRlVGFza0gAQgcKBW9yZGVyIrwBCgpCYWNrdXBUYXNrEjQKBmNvcGllcxgBIAMoCzIkLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrLkNvcGllc0VudHJ5EgwKBGtlZXAYAiABKA0SEAoIaXNfd2hvbGUYAyABKAgSEgoKaGFzX290aGVycxgEIAEoCBIVCg1yZXRyeV9zZWNvbmRzGAUgASgNGi0KC0NvcGllc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEipQEKC1Jlc3RvcmVUYXNrEgoKAmlkGAEgASgJEg0KBWF0X21zGAIgASgDEjcKB2hvbGRlcnMYAyADKAsyJi5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2suSG9sZGVyc0VudHJ5EhIKCmlzX29mZnNpdGUYBCABKAgaLgoMSG9sZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiLQoLT2Zmc2l0ZVRhc2sSDQoFbGFiZWwYASABKAkSDwoHdm9sdW1lcxgCIAMoCSI4CgpKb2ludFJvdW5kEioKB3JlcG9ydHMYASADKAsyGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQipAIKC0pvaW50UmVwb3J0Eg8KB2lzX2xhc3QYASABKAgSDwoHdm9sdW1lcxgCIAMoCRIQCghjbG9ja19tcxgDIAEoAxINCgVhdF9tcxgEIAEoAxINCgV0aW1lcxgFIAMoAxINCgVub2RlcxgGIAMoCRI2CgdrZXB0X2FzGAcgAygLMiUuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0LktlcHRBc0VudHJ5EhAKCHByb2JsZW1zGAggAygJEg8KB3JldHJpZXMYCSABKAgSKgoGb2ZmZXJzGBQgAygLMhouaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZlchotCgtLZXB0QXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIpYCCgxSZXN0b3JlT2ZmZXISLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIPCgdjb3B5X2lkGAIgASgJEg0KBWF0X21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEi8KBWltYWdlGAUgASgLMiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZlci5JbWFnZRp0CgVJbWFnZRISCgpzaXplX2J5dGVzGAEgASgBEioKBXN0YW1wGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3RhbXASKwoHbWlycm9ycxgDIAMoCzIaLmh5cGVyY29yZS52MS5SZWdpc3RlckNvcHkyUwoMSm9pbnRTZXJ2aWNlEkMKCFRha2VQYXJ0EhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABYgZwcm90bzM", [file_hypercore_v1_register]);
+  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSJUChVSZWNyZWF0ZVZvbHVtZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVhdF9tcxgDIAEoAxISCgppc19vZmZzaXRlGAQgASgIIioKFlJlY3JlYXRlVm9sdW1lUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkiyAEKCkpvaW50T3JkZXISKgoGYmFja3VwGAEgASgLMhguaHlwZXJjb3JlLnYxLkJhY2t1cFRhc2tIABIsCgdyZXN0b3JlGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrSAASKQoFcm91bmQYAyABKAsyGC5oeXBlcmNvcmUudjEuSm9pbnRSb3VuZEgAEiwKB29mZnNpdGUYBCABKAsyGS5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhc2tIAEIHCgVvcmRlciK8AQoKQmFja3VwVGFzaxI0CgZjb3BpZXMYASADKAsyJC5oeXBlcmNvcmUudjEuQmFja3VwVGFzay5Db3BpZXNFbnRyeRIMCgRrZWVwGAIgASgNEhAKCGlzX3dob2xlGAMgASgIEhIKCmhhc19vdGhlcnMYBCABKAgSFQoNcmV0cnlfc2Vjb25kcxgFIAEoDRotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIqQCCgtSZXN0b3JlVGFzaxIKCgJpZBgBIAEoCRINCgVhdF9tcxgCIAEoAxI3Cgdob2xkZXJzGAMgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLkhvbGRlcnNFbnRyeRISCgppc19vZmZzaXRlGAQgASgIEhQKDHNraXBzX2hlYWx0aBgFIAEoCBI3Cgdzb3VyY2VzGAYgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLlNvdXJjZXNFbnRyeRouCgxIb2xkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARouCgxTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASItCgtPZmZzaXRlVGFzaxINCgVsYWJlbBgBIAEoCRIPCgd2b2x1bWVzGAIgAygJIjgKCkpvaW50Um91bmQSKgoHcmVwb3J0cxgBIAMoCzIZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCKkAgoLSm9pbnRSZXBvcnQSDwoHaXNfbGFzdBgBIAEoCBIPCgd2b2x1bWVzGAIgAygJEhAKCGNsb2NrX21zGAMgASgDEg0KBWF0X21zGAQgASgDEg0KBXRpbWVzGAUgAygDEg0KBW5vZGVzGAYgAygJEjYKB2tlcHRfYXMYByADKAsyJS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQuS2VwdEFzRW50cnkSEAoIcHJvYmxlbXMYCCADKAkSDwoHcmV0cmllcxgJIAEoCBIqCgZvZmZlcnMYFCADKAsyGi5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyGi0KC0tlcHRBc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEilgIKDFJlc3RvcmVPZmZlchItCghyZWdpc3RlchgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEg8KB2NvcHlfaWQYAiABKAkSDQoFYXRfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESLwoFaW1hZ2UYBSABKAsyIC5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyLkltYWdlGnQKBUltYWdlEhIKCnNpemVfYnl0ZXMYASABKAESKgoFc3RhbXAYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJTdGFtcBIrCgdtaXJyb3JzGAMgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQ29weTKqAQoMSm9pbnRTZXJ2aWNlEkMKCFRha2VQYXJ0EhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElUKCFJlY3JlYXRlEiMuaHlwZXJjb3JlLnYxLlJlY3JlYXRlVm9sdW1lUmVxdWVzdBokLmh5cGVyY29yZS52MS5SZWNyZWF0ZVZvbHVtZVJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_register]);
+
+/**
+ * @generated from message hypercore.v1.RecreateVolumeRequest
+ */
+export type RecreateVolumeRequest = Message<"hypercore.v1.RecreateVolumeRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * The exact time of the backup.
+   *
+   * @generated from field: int64 at_ms = 3;
+   */
+  atMs: bigint;
+
+  /**
+   * Whether the data comes from the offsite target.
+   *
+   * @generated from field: bool is_offsite = 4;
+   */
+  isOffsite: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.RecreateVolumeRequest.
+ * Use `create(RecreateVolumeRequestSchema)` to create a new message.
+ */
+export const RecreateVolumeRequestSchema: GenMessage<RecreateVolumeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_joint, 0);
+
+/**
+ * @generated from message hypercore.v1.RecreateVolumeResponse
+ */
+export type RecreateVolumeResponse = Message<"hypercore.v1.RecreateVolumeResponse"> & {
+  /**
+   * Why the volume cannot be read, or lacks copies.
+   *
+   * @generated from field: repeated string problems = 1;
+   */
+  problems: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.RecreateVolumeResponse.
+ * Use `create(RecreateVolumeResponseSchema)` to create a new message.
+ */
+export const RecreateVolumeResponseSchema: GenMessage<RecreateVolumeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_joint, 1);
 
 /**
  * The first order is a task, all later ones are rounds.
@@ -55,7 +110,7 @@ export type JointOrder = Message<"hypercore.v1.JointOrder"> & {
  * Use `create(JointOrderSchema)` to create a new message.
  */
 export const JointOrderSchema: GenMessage<JointOrder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 0);
+  messageDesc(file_hypercore_v1_joint, 2);
 
 /**
  * @generated from message hypercore.v1.BackupTask
@@ -102,7 +157,7 @@ export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
  * Use `create(BackupTaskSchema)` to create a new message.
  */
 export const BackupTaskSchema: GenMessage<BackupTask> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 1);
+  messageDesc(file_hypercore_v1_joint, 3);
 
 /**
  * @generated from message hypercore.v1.RestoreTask
@@ -133,6 +188,21 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
    * @generated from field: bool is_offsite = 4;
    */
   isOffsite: boolean;
+
+  /**
+   * Set if some services stay stopped. The other workloads may not get healthy without them, so the callee does not wait for that.
+   *
+   * @generated from field: bool skips_health = 5;
+   */
+  skipsHealth: boolean;
+
+  /**
+   * For a volume that has taken the name of a deleted one: the id of the deleted volume, whose backup it gets. A node with version
+   * 0.4.0 ignores this, finds no backup of that time, and fails before anything has changed.
+   *
+   * @generated from field: map<string, string> sources = 6;
+   */
+  sources: { [key: string]: string };
 };
 
 /**
@@ -140,7 +210,7 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
  * Use `create(RestoreTaskSchema)` to create a new message.
  */
 export const RestoreTaskSchema: GenMessage<RestoreTask> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 2);
+  messageDesc(file_hypercore_v1_joint, 4);
 
 /**
  * Only for OffsiteNodeService.
@@ -168,7 +238,7 @@ export type OffsiteTask = Message<"hypercore.v1.OffsiteTask"> & {
  * Use `create(OffsiteTaskSchema)` to create a new message.
  */
 export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 3);
+  messageDesc(file_hypercore_v1_joint, 5);
 
 /**
  * The reports of all participants.
@@ -187,7 +257,7 @@ export type JointRound = Message<"hypercore.v1.JointRound"> & {
  * Use `create(JointRoundSchema)` to create a new message.
  */
 export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 4);
+  messageDesc(file_hypercore_v1_joint, 6);
 
 /**
  * @generated from message hypercore.v1.JointReport
@@ -267,7 +337,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
  * Use `create(JointReportSchema)` to create a new message.
  */
 export const JointReportSchema: GenMessage<JointReport> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 5);
+  messageDesc(file_hypercore_v1_joint, 7);
 
 /**
  * See `Offer` in agent/storage/volumes/core/restore_steps.ts.
@@ -306,7 +376,7 @@ export type RestoreOffer = Message<"hypercore.v1.RestoreOffer"> & {
  * Use `create(RestoreOfferSchema)` to create a new message.
  */
 export const RestoreOfferSchema: GenMessage<RestoreOffer> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 6);
+  messageDesc(file_hypercore_v1_joint, 8);
 
 /**
  * @generated from message hypercore.v1.RestoreOffer.Image
@@ -333,7 +403,7 @@ export type RestoreOffer_Image = Message<"hypercore.v1.RestoreOffer.Image"> & {
  * Use `create(RestoreOffer_ImageSchema)` to create a new message.
  */
 export const RestoreOffer_ImageSchema: GenMessage<RestoreOffer_Image> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 6, 0);
+  messageDesc(file_hypercore_v1_joint, 8, 0);
 
 /**
  * Consistent backups and restores of volumes on several nodes, for nodes only. Implemented in agent/storage/backups/mod.ts.
@@ -350,6 +420,16 @@ export const JointService: GenService<{
     methodKind: "bidi_streaming";
     input: typeof JointOrderSchema;
     output: typeof JointReportSchema;
+  },
+  /**
+   * Creates a deleted volume again on the callee, with its name and its number of copies.
+   *
+   * @generated from rpc hypercore.v1.JointService.Recreate
+   */
+  recreate: {
+    methodKind: "unary";
+    input: typeof RecreateVolumeRequestSchema;
+    output: typeof RecreateVolumeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_joint, 0);

@@ -1,0 +1,311 @@
+import type { BackupContext } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
+import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
+import { indexAsOf } from "../../../storage/backups/catalog.ts";
+import {
+  type InPlaceRestores,
+  type RestoredInPlace,
+  UndecidedRestore,
+} from "../../../storage/backups/in_place_restores.ts";
+import { checkVolumeRole } from "../../../storage/volumes/covered_access.ts";
+import type { Registers } from "../../../storage/volumes/registers.ts";
+import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
+import type { AppLocks } from "../app_locks.ts";
+import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
+import { type RunImage, runImages } from "../core/image_versions.ts";
+import type { AppInventory } from "../inventory/mod.ts";
+import type { DataImages } from "./data_images.ts";
+import { DeletedVolumes, type DeletedVolumesOptions } from "./deleted_volumes.ts";
+import { downAdvice, isRecorded, stoppedAdvice } from "./image_advice.ts";
+import { type AppRestorePoint, recordedImages, type RestorePoints, type Source } from "./restore_points.ts";
+import { StoppedServices, type StoppedServicesOptions } from "./stopped_services.ts";
+import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
+
+export interface AppRestoresOptions
+  extends
+    Pick<StoppedServicesOptions, "watcher" | "suspensions">,
+    Pick<DeletedVolumesOptions, "nodeId" | "recreate"> {
+  store: AppStore;
+  locks: Pick<AppLocks, "take">;
+  core: Pick<ClusterCore, "unreachable" | "list" | "replicas" | "hasMajority" | "nodes">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  inventory: Pick<AppInventory, "volumes">;
+  restorePoints: Pick<RestorePoints, "list" | "currentVolumes">;
+  dataImages: DataImages;
+  inPlace: Pick<InPlaceRestores, "lead">;
+  backupRecords: Pick<BackupRecords, "hasOffsiteTarget">;
+  registers: Pick<Registers, "records" | "read">;
+}
+
+/** See `RestoreAppRequest`. */
+export interface RestoreRequest extends OnBehalf, Source {
+  /** Milliseconds since the epoch. The newest restore point by default. */
+  atMs?: number;
+  acceptsUnknownImages?: boolean;
+  client?: Principal;
+}
+
+/** Result of a restore of an application. See `RestoreAppResponse`. */
+export interface AppRestore {
+  /** Time of the data, milliseconds since the epoch. */
+  atMs: number;
+  volumes: { name: string; node: string; keptAs: string; isRecreated: boolean }[];
+  unchanged: string[];
+  problems: string[];
+  stoppedServices: string[];
+  advice: string[];
+}
+
+/** A restore that has passed all checks. */
+interface RestorePlan {
+  restorePoint: AppRestorePoint;
+  /** The restore points before it, oldest first. */
+  earlier: AppRestorePoint[];
+  contexts: ReadonlyMap<string, BackupContext>;
+  /** The volumes whose data is replaced. `sourceId` differs from `id` if the volume has taken the name of a deleted one. */
+  replaced: (VolumeHolder & { sourceId: string })[];
+  deleted: AppRestorePoint["volumes"];
+  stopped: StoppedServices;
+  /** The images in the restore point; none if they are unknown. */
+  recorded: RunImage[];
+}
+
+type Run = RestoreRequest & { application: string; action: string };
+
+/** Puts the volumes of applications back to restore points. */
+export class AppRestores {
+  readonly #options: AppRestoresOptions;
+
+  constructor(options: AppRestoresOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Restores the newest restore point up to `atMs`. Throws `not-found` if there is none, and `unavailable` if a node that it needs is
+   * unreachable. Throws `precondition` if it is lost, during a rollout, and while another application uses one of the volumes.
+   */
+  async restore(application: string, request: RestoreRequest): Promise<AppRestore> {
+    const { locks, dataImages, nodeId } = this.#options;
+    const run = { ...request, application, action: `restore "${application}"` };
+    const lock = await locks.take(application, run);
+    try {
+      const plan = await this.#plan(run);
+      const imagesBefore = dataImages.of(application);
+      const { keptAs, problems } = await this.#carryOut(plan, run);
+      const { restorePoint: { atMs, volumes }, deleted, stopped } = plan;
+      const holders = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
+      await readRegisters(holders, this.#options.registers);
+      return {
+        atMs,
+        volumes: holders.map(({ name, nodeName }) => ({
+          name,
+          node: nodeName,
+          keptAs: keptAs[name] ?? "",
+          isRecreated: deleted.some((each) => each.name === name),
+        })),
+        unchanged: this.#options.restorePoints.currentVolumes(application).map(({ name }) => name)
+          .filter((name) => !volumes.some((each) => each.name === name)),
+        problems: [
+          ...this.#missingVolumes(plan),
+          ...this.#unavailablePaths(holders, { ...run, deleted }),
+          ...problems,
+        ],
+        stoppedServices: stopped.images().map(({ service }) => service),
+        advice: this.#advice(plan, { ...run, imagesBefore }),
+      };
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  async #plan(run: Run): Promise<RestorePlan> {
+    const { store, restorePoints } = this.#options;
+    const { application, action, client } = run;
+    const check = { ...this.#options, application, action };
+    const record = store.record(application);
+    const rollout = store.rollout(application)?.value;
+    if (record?.isRemoving) throw refusal(action, "precondition", "it is being removed");
+    if (record !== undefined && (rollout?.revision !== record.revision || rollout.phase === "rolling")) {
+      throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
+    }
+    const current = restorePoints.currentVolumes(application);
+    for (const { name } of current) checkVolumeRole(name, { verb: "restore", client });
+    requireUsable(record === undefined ? [] : current, check);
+    const { restorePoint, earlier } = await this.#choose(run);
+    const names = restorePoint.volumes.map(({ name }) => name);
+    for (const name of names) checkVolumeRole(name, { verb: "restore", client });
+    const replaced = restorePoint.volumes.flatMap((source) => this.#holdersFor(source, run));
+    requireUsable(replaced, check);
+    requireNoSharers(names, check);
+    const contexts = await restorePoint.readContexts();
+    const recorded = recordedImages(application, contexts.values());
+    if (recorded.length === 0 && !run.acceptsUnknownImages) {
+      const reason =
+        "the restore point does not record its images, so the services could start on the data of another version; " +
+        `"hypercore restore --yes" confirms that, with a command line newer than 0.4.0`;
+      throw refusal(action, "precondition", reason);
+    }
+    const stopped = new StoppedServices(application, { ...this.#options, recorded, action, by: run.by });
+    stopped.check();
+    const deleted = restorePoint.volumes.filter(({ name }) => !replaced.some((each) => each.name === name));
+    return { restorePoint, earlier, contexts, replaced, deleted, stopped, recorded };
+  }
+
+  async #choose({ application, action, atMs = Infinity, isOffsite, signal }: Run) {
+    const { restorePoints, unreachable } = await this.#options.restorePoints.list(application, {
+      isOffsite,
+      signal,
+    });
+    const otherWay = this.#options.backupRecords.hasOffsiteTarget && !isOffsite
+      ? "; --offsite takes an offsite backup"
+      : "";
+    if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0] + otherWay);
+    const index = indexAsOf(restorePoints, atMs);
+    const restorePoint = restorePoints[index];
+    if (restorePoint === undefined) {
+      const reason = noRestorePoint(application, { oldest: restorePoints.at(0), isOffsite });
+      throw refusal(action, "not-found", reason + otherWay);
+    }
+    if (restorePoint.isLost) {
+      const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
+        `--at takes another one of "hypercore backups ${application}"`;
+      throw refusal(action, "precondition", reason + otherWay);
+    }
+    return { restorePoint, earlier: restorePoints.slice(0, index) };
+  }
+
+  /** Returns the volumes that have the name of a backed-up volume now. Throws `precondition` if that name has passed to another owner. */
+  #holdersFor({ id: sourceId, name }: { id: string; name: string }, { application, action }: Run) {
+    const { registers, inventory } = this.#options;
+    const holders = registers.records.holders(name);
+    const isOwn = ({ id }: VolumeHolder) =>
+      id === sourceId ||
+      inventory.volumes(application).some((each) =>
+        each.id === id && (each.isOwned || each.state === "used")
+      );
+    if (holders.every(isOwn)) return holders.map((holder) => ({ ...holder, sourceId }));
+    const reason = `its volume "${name}" was deleted, and a volume that it does not own has that name now; ` +
+      `deploy "${application}" first if it should use that volume`;
+    throw refusal(action, "precondition", reason);
+  }
+
+  /** Deleted volumes come back only after the others are copied, so that most failures change nothing. */
+  async #carryOut(plan: RestorePlan, run: Run): Promise<RestoredInPlace> {
+    const { restorePoint: { atMs }, replaced, stopped } = plan;
+    const { application, isOffsite, signal } = run;
+    const deleted = new DeletedVolumes(application, { ...this.#options, ...plan, atMs, isOffsite });
+    let preparing: Promise<void> | undefined;
+    const prepare = () => preparing = stopped.stop(signal).then(() => deleted.recreate(plan.deleted, signal));
+    try {
+      if (replaced.length === 0) {
+        return await prepare().then(() => ({ keptAs: {}, problems: deleted.problems }));
+      }
+      const holders = Object.fromEntries(replaced.map(({ id, nodeId }) => [id, nodeId]));
+      const { keptAs, problems } = await this.#options.inPlace.lead(holders, {
+        atMs,
+        isOffsite,
+        sources: Object.fromEntries(replaced.map(({ id, sourceId }) => [id, sourceId])),
+        skipsHealth: stopped.images().length > 0,
+        onCopied: prepare,
+        signal,
+      });
+      return { keptAs, problems: [...deleted.problems, ...problems] };
+    } catch (error) {
+      if (error instanceof UndecidedRestore) throw error;
+      await preparing?.catch(() => {}); // `error` reports its failure
+      if (deleted.recreated.length > 0) {
+        const message =
+          `${reasonOf(error)}. Only these deleted volumes are back: ${deleted.recreated.join(", ")}. ` +
+          "Repeat the restore before you start the application";
+        throw new RuntimeError(error instanceof RuntimeError ? error.code : "failed", message, {
+          cause: error,
+        });
+      }
+      await stopped.undo().catch((cause) => {
+        const message = `${
+          reasonOf(error)
+        }. Some services are still stopped; run "hypercore start ${application}"`;
+        throw new RuntimeError("failed", message, { cause });
+      });
+      throw error;
+    }
+  }
+
+  /** Returns a sentence for each volume of the restore point that could not be restored. */
+  #missingVolumes({ restorePoint }: RestorePlan): string[] {
+    return restorePoint.missingIds.map((id) => {
+      const name = this.#options.registers.records.get(id)?.name;
+      return name === undefined
+        ? "one volume of the restore point is not back, because its backups were deleted"
+        : `volume "${name}" is not back, because its backups were deleted or it no longer belongs to the application`;
+    });
+  }
+
+  /** Returns a sentence for each managed directory whose files are not at its path. The home node checks the other paths itself. */
+  #unavailablePaths(
+    restored: readonly VolumeHolder[],
+    { application, deleted }: Run & Pick<RestorePlan, "deleted">,
+  ): string[] {
+    const { store, registers } = this.#options;
+    const home = registers.records.homes.of(application);
+    return restored.flatMap(({ name, nodeId, nodeName }) => {
+      const managed = home?.folders.find(({ volume }) => volume === name);
+      if (managed !== undefined) {
+        const reason = `${managed.path} cannot be read on ${
+          home!.node
+        } until its volume is back from ${nodeName}`;
+        return home!.isLost || home!.nodeId === nodeId ? [] : [reason];
+      }
+      const former = store.folders(application).volumes.find(({ volume }) => volume === name);
+      if (former === undefined || !deleted.some((each) => each.name === name)) return [];
+      return [
+        `${former.path} is no longer a managed directory; "hypercore cp --at" fetches its files from ${name}`,
+      ];
+    });
+  }
+
+  #advice(
+    { recorded, stopped, earlier }: RestorePlan,
+    { application, imagesBefore, isOffsite }: Run & { imagesBefore: readonly RunImage[] },
+  ): string[] {
+    const { store, registers } = this.#options;
+    if (store.record(application) !== undefined) {
+      const differing = stopped.images();
+      if (differing.length === 0) return [];
+      const revision = store.revisions(application).find(({ value }) => {
+        const images = runImages(value.services);
+        return images.length > 0 && images.every((image) => isRecorded(image, recorded));
+      });
+      return stoppedAdvice(application, { recorded, differing, revision: revision?.value.number });
+    }
+    // A backup after "down -v" lacks the deleted volumes, and "up" would create them empty.
+    const lastTimes = new Map(
+      earlier.flatMap(({ atMs, volumes }) => volumes.map(({ name }) => [name, atMs])),
+    );
+    const absent = [...lastTimes].filter(([name]) => registers.records.holders(name).length === 0).map((
+      [name, atMs],
+    ) =>
+      `${name} was deleted before this backup. To get it back: hypercore restore ${application}${
+        isOffsite ? " --offsite" : ""
+      } --at ${new Date(atMs).toISOString()}`
+    );
+    const differing = imagesBefore.filter((image) => !isRecorded(image, recorded));
+    return [...absent, ...downAdvice(application, { recorded, differing })];
+  }
+}
+
+function noRestorePoint(
+  name: string,
+  { oldest, isOffsite }: { oldest?: AppRestorePoint; isOffsite: boolean },
+): string {
+  const kind = isOffsite ? "offsite backup" : "backup";
+  return oldest === undefined
+    ? `it has no ${kind} of its volumes from a single point in time; ` +
+      `"hypercore ${isOffsite ? "offsite backup" : `backup ${name}`}" makes one`
+    : `its oldest ${kind} is from ${new Date(oldest.atMs).toISOString()}; ` +
+      `"hypercore backups ${name}${isOffsite ? " --offsite" : ""}" lists them`;
+}

@@ -1,0 +1,134 @@
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DataImagesSchema, type ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
+import type { RunImage } from "../core/image_versions.ts";
+import { desiredReplicas } from "../core/situation.ts";
+import type { ImageVersionRecords } from "../image_version_records.ts";
+import { isRecorded } from "./image_advice.ts";
+
+export interface DataImagesOptions {
+  store: Pick<AppStore, "record" | "releases">;
+  core: Pick<ClusterCore, "replicas">;
+  versions: Pick<ImageVersionRecords, "dataImages" | "putDataImages" | "lastRun">;
+}
+
+/** A replica and its image. */
+export interface ReplicaImage extends RunImage {
+  id: string;
+  /** Absent if no node has the replica. */
+  instance?: ListedInstance;
+  /** False for a replica of an earlier revision that is about to be removed. */
+  isDesired: boolean;
+}
+
+/**
+ * Knows which images last ran on an application's data. Backups record them. They are the deployed images, except for services that
+ * have not started since a restore.
+ */
+export class DataImages {
+  readonly #options: DataImagesOptions;
+
+  constructor(options: DataImagesOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the image of each service, also while the application is down. */
+  of(application: string): RunImage[] {
+    const { store, versions } = this.#options;
+    const noted = versions.dataImages(application)?.images;
+    if (store.record(application)?.isRemoving !== false) return noted ?? versions.lastRun(application);
+    const stopped = this.leftStopped(application);
+    // During a rollout, the newer image counts once it has a replica, because it may have migrated the data.
+    const rank = ({ instance }: ReplicaImage) =>
+      instance === undefined ? -1 : numberOf(instance.workload.sourceRequest!.replica!.revision);
+    const present = this.#replicas(application).filter(({ isDesired }) => isDesired).sort((a, b) =>
+      rank(a) - rank(b)
+    );
+    const images = new Map(
+      present.map(({ service, imageRef, digest }) => [service, { service, imageRef, digest }]),
+    );
+    for (const service of stopped) images.delete(service);
+    // A stopped service may have had another name in the restore point.
+    const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
+    return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
+  }
+
+  /** Returns the replicas whose images differ from the images in a restore point. */
+  differing(application: string, recorded: readonly RunImage[]): ReplicaImage[] {
+    return this.#replicas(application).filter((replica) => !isRecorded(replica, recorded));
+  }
+
+  /** Returns the names of the services whose images differed at the latest restore, and that have not started since. */
+  leftStopped(application: string): string[] {
+    const { stopped = {} } = this.#options.versions.dataImages(application) ?? {};
+    if (Object.keys(stopped).length === 0) return [];
+    const isUnstarted = ({ id, instance }: ReplicaImage) =>
+      Object.hasOwn(stopped, id) && (instance?.workload.generation ?? 0n) <= stopped[id];
+    const services = Map.groupBy(
+      this.#replicas(application).filter(({ isDesired }) => isDesired),
+      ({ service }) => service,
+    );
+    return [...services].filter(([, replicas]) => replicas.every(isUnstarted)).map(([service]) => service);
+  }
+
+  /** Throws `precondition` if a command would start a service that a restore has left stopped. `unnamed` are the services that it starts without the user having named them. */
+  requireNamed(
+    application: string,
+    { unnamed, action }: { unnamed: readonly string[]; action: string },
+  ): void {
+    const completed = this.#options.core.replicas(application).filter(({ workload }) =>
+      workload.status === "completed"
+    )
+      .map(({ workload }) => workload.sourceRequest!.replica!.service);
+    const service = this.leftStopped(application).find((name) =>
+      unnamed.includes(name) && !completed.includes(name)
+    );
+    if (service === undefined) return;
+    const reason =
+      `a restore has left "${service}" stopped, because the backup was made with another image. ` +
+      `Deploy the earlier image with "hypercore up", or run "hypercore start ${application}/${service}" to start the present one`;
+    throw refusal(action, "precondition", reason);
+  }
+
+  /** Notes that a restore is about to bring back the data of these images. Needs the application's lock. Returns a function that undoes this. */
+  async noteRestore(application: string, images: readonly RunImage[]): Promise<() => Promise<void>> {
+    const { versions } = this.#options;
+    const before = versions.dataImages(application);
+    const differing = images.length === 0 ? [] : this.differing(application, images);
+    const stopped = Object.fromEntries(
+      differing.map(({ id, instance }) => [id, instance?.workload.generation ?? 0n]),
+    );
+    await versions.putDataImages(application, create(DataImagesSchema, { images: [...images], stopped }));
+    return () => versions.putDataImages(application, before);
+  }
+
+  /** Notes the images for the time after an application's removal. Needs its lock. */
+  async noteRemoval(application: string): Promise<void> {
+    const images = this.of(application);
+    await this.#options.versions.putDataImages(application, create(DataImagesSchema, { images }));
+  }
+
+  #replicas(application: string): ReplicaImage[] {
+    const { store, core } = this.#options;
+    const releases: ServiceRelease[] = store.releases(application);
+    const replicas = new Map<string, ReplicaImage>();
+    for (const { id, release: { service } } of desiredReplicas({ services: releases })) {
+      replicas.set(id, { ...imageOf(service!.name, service!.template!), id, isDesired: true });
+    }
+    for (const instance of core.replicas(application)) {
+      const { id, sourceRequest } = instance.workload;
+      const image = imageOf(sourceRequest!.replica!.service, sourceRequest!);
+      replicas.set(id, { ...image, id, instance, isDesired: replicas.get(id)?.isDesired ?? false });
+    }
+    return [...replicas.values()];
+  }
+}
+
+function imageOf(service: string, { imageRef, imageDigest }: VmSpawnRequest): RunImage {
+  return { service, imageRef, digest: imageDigest || (imageRef.split("@").at(1) ?? "") };
+}

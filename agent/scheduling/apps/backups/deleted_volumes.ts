@@ -1,0 +1,82 @@
+import type { BackupContext } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { NodeBackups } from "../../../storage/backups/mod.ts";
+import type { Registers } from "../../../storage/volumes/registers.ts";
+import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
+import type { AppStore } from "../app_store.ts";
+
+export interface DeletedVolumesOptions {
+  nodeId: string;
+  store: Pick<AppStore, "folders" | "putFolders" | "groupWith">;
+  core: Pick<ClusterCore, "nodes">;
+  registers: Pick<Registers, "records">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  recreate: NodeBackups["recreate"];
+  /** The time and source of the restore point, and its contexts by volume id. */
+  atMs: number;
+  isOffsite: boolean;
+  contexts: ReadonlyMap<string, BackupContext>;
+  /** The volumes of the restore point that exist. `sourceId` is the id that each had in it. */
+  replaced: readonly (VolumeHolder & { sourceId: string })[];
+}
+
+/** Creates the deleted volumes of one restore point again. The caller holds the application's lock. */
+export class DeletedVolumes {
+  /** Names of the volumes that are back. */
+  readonly recreated: string[] = [];
+  /** Why they cannot be read, or lack copies. */
+  readonly problems: string[] = [];
+  readonly #application: string;
+  readonly #options: DeletedVolumesOptions;
+
+  constructor(application: string, options: DeletedVolumesOptions) {
+    this.#application = application;
+    this.#options = options;
+  }
+
+  /** Throws the errors of the nodes. */
+  async recreate(volumes: readonly { id: string; name: string }[], signal: AbortSignal): Promise<void> {
+    const { recreate, recordSync, atMs, isOffsite } = this.#options;
+    for (const { id, name } of volumes) {
+      const nodeId = this.#nodeFor({ id, name });
+      this.problems.push(...await recreate({ id, name, atMs: BigInt(atMs), isOffsite }, { nodeId, signal }));
+      this.recreated.push(name);
+      if (nodeId !== this.#options.nodeId) await recordSync.catchUpAll(nodeId);
+      await this.#register(name);
+    }
+  }
+
+  /** Returns the node on which the services of a volume can mount it together with their other volumes. */
+  #nodeFor({ id, name }: { id: string; name: string }): string {
+    const { store, core, registers: { records }, contexts, replaced, nodeId: selfId } = this.#options;
+    const group = store.groupWith(this.#application, name)?.volumes ?? [];
+    const formerNodeId = contexts.get(id)?.nodeId;
+    const neighbors = replaced.filter(({ sourceId }) => contexts.get(sourceId)?.nodeId === formerNodeId)
+      .map(({ nodeId }) => nodeId);
+    // The groups of an application that is down are unknown. If all neighbors have moved since the backup, the volume follows them.
+    const hasStayed = neighbors.length === 0 || neighbors.includes(formerNodeId ?? "");
+    const preferred = [
+      ...group.flatMap((volume) => records.holders(volume)).map(({ nodeId }) => nodeId),
+      ...hasStayed ? [formerNodeId] : [],
+      ...neighbors,
+      records.homes.nodeOf(this.#application)?.nodeId,
+    ];
+    const usable = core.nodes().filter(({ life, header }) => life === "live" && !header?.cordoned);
+    return preferred.find((nodeId) => usable.some((node) => node.id === nodeId)) ?? selfId;
+  }
+
+  /** Makes the next deployment treat a recreated volume as the application's data: with its backup settings, and not as outdated. */
+  async #register(name: string): Promise<void> {
+    const { store, registers } = this.#options;
+    const folders = store.folders(this.#application);
+    const ids = registers.records.holders(name).map(({ id }) => id);
+    const { keptBackup, outdated, origins } = folders;
+    await store.putFolders(this.#application, {
+      ...folders,
+      keptBackup: keptBackup && { ...keptBackup, volumeIds: [...new Set([...keptBackup.volumeIds, ...ids])] },
+      outdated: Object.fromEntries(Object.entries(outdated).filter(([volume]) => volume !== name)),
+      origins: origins.filter(({ volume, isIncomplete }) => volume !== name || !isIncomplete),
+    });
+  }
+}

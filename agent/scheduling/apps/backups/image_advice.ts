@@ -1,0 +1,72 @@
+/** Compares the images of services with the images in a restore point, and tells the user how to continue. Without I/O. */
+
+import { versionName } from "../../../storage/images/image_records.ts";
+import type { RunImage } from "../core/image_versions.ts";
+
+/** Number of hexadecimal digits by which messages name a digest. */
+const SHORT_DIGEST = 12;
+
+/** Reports whether a service has the image that a restore point records for it. A new or renamed service can have any recorded image. */
+export function isRecorded(image: RunImage, recorded: readonly RunImage[]): boolean {
+  const own = recorded.filter(({ service }) => service === image.service);
+  return (own.length > 0 ? own : recorded).some(({ imageRef, digest }) =>
+    // The digest is unknown until a service has started.
+    digest === "" || image.digest === "" ? imageRef === image.imageRef : digest === image.digest
+  );
+}
+
+/** The images of a restore point, and the present images that differ from them. */
+export interface ImageDifference {
+  recorded: readonly RunImage[];
+  differing: readonly RunImage[];
+}
+
+/** Returns the lines about services that stay stopped. `revision` is the number of a revision with the recorded images. */
+export function stoppedAdvice(
+  application: string,
+  { recorded, differing, revision }: ImageDifference & { revision?: bigint },
+): string[] {
+  const reasons = differing.map((image) => `${image.service} stays stopped: ${comparison(image, recorded)}.`);
+  const earlier = recorded.filter(({ service }) => differing.some((each) => each.service === service));
+  const ways = [];
+  if (earlier.length > 0 && !earlier.some((image) => hasSameTag(image, differing))) {
+    ways.push("To run the earlier version, make sure that the Compose file names it, and run: hypercore up");
+  } else if (earlier.length > 0 && revision !== undefined) {
+    ways.push(`To run the earlier version: hypercore rollback ${application} ${revision}`);
+  } else {
+    for (const { service, imageRef, digest } of earlier) {
+      const image = digest === "" ? imageRef : versionName(imageRef, digest);
+      ways.push(
+        `To run the earlier version of ${service}: hypercore update ${application}/${service} --image ${image}`,
+      );
+    }
+  }
+  const names = differing.map(({ service }) => `${application}/${service}`).join(" ");
+  return [...reasons, ...ways, `To run the present version on the restored data: hypercore start ${names}`];
+}
+
+/** Returns the lines for an application that is down. `differing` are images that it had until it was removed. */
+export function downAdvice(application: string, { recorded, differing }: ImageDifference): string[] {
+  const earlier = recorded.filter(({ service }) => differing.some((each) => each.service === service));
+  const lines = earlier.map((image) => {
+    const { service, imageRef, digest } = image;
+    const name = hasSameTag(image, differing) ? versionName(imageRef, digest) : imageRef;
+    return `In the restore point, ${service} had the image ${name}. It has had another image since.`;
+  });
+  const check = lines.length > 0 ? "Check the images in its Compose file, then start" : "Start";
+  return [...lines, `${application} is down. ${check} it with: hypercore up`];
+}
+
+function comparison(present: RunImage, recorded: readonly RunImage[]): string {
+  const earlier = recorded.find(({ service }) => service === present.service);
+  if (earlier === undefined) return `no service had its image ${present.imageRef} when the backup was made`;
+  const nameOf = ({ imageRef, digest }: RunImage) =>
+    earlier.imageRef === present.imageRef
+      ? `${imageRef} (${digest.split(":").at(-1)!.slice(0, SHORT_DIGEST)})`
+      : imageRef;
+  return `it has the image ${nameOf(present)}, but the backup was made with ${nameOf(earlier)}`;
+}
+
+function hasSameTag({ service, imageRef }: RunImage, others: readonly RunImage[]): boolean {
+  return others.some((each) => each.service === service && each.imageRef === imageRef);
+}

@@ -1,0 +1,124 @@
+/**
+ * Backs up and restores all volumes of an application as of one instant, whether or not it is deployed.
+ * restore_points.ts finds the restore points, and app_restores.ts restores one. data_images.ts knows which images belong to the data.
+ */
+
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import { writtenFolders } from "../../../spec/folders.ts";
+import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
+import type { Backups } from "../../../storage/backups/backups.ts";
+import type { RestorePoint } from "../../../storage/backups/catalog.ts";
+import type { NodeVolumes } from "../../../storage/volumes/node_volumes.ts";
+import type { AppStore } from "../app_store.ts";
+import { notFound, refusal } from "../check_application.ts";
+import {
+  type AppRestore,
+  AppRestores,
+  type AppRestoresOptions,
+  type RestoreRequest,
+} from "./app_restores.ts";
+import type { ListedRestorePoints, RestorePoints, Source } from "./restore_points.ts";
+import { readRegisters, requireUsable } from "./usable_volumes.ts";
+
+const ONLY_OFFSITE = "a single machine has only offsite backups";
+
+export interface AppBackupsOptions extends AppRestoresOptions {
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  store: AppStore;
+  restorePoints: RestorePoints;
+  backups: Pick<Backups, "lead" | "isOnlyOffsite">;
+  backupRecords: Pick<BackupRecords, "hasOffsiteTarget">;
+  volumes: Pick<NodeVolumes, "restores">;
+}
+
+/** The backups of applications. All methods throw `not-found` for an application of which the cluster knows nothing. */
+export class AppBackups {
+  readonly #options: AppBackupsOptions;
+  readonly #restores: AppRestores;
+
+  constructor(options: AppBackupsOptions) {
+    this.#options = options;
+    this.#restores = new AppRestores(options);
+  }
+
+  /** See {@linkcode Backups.isOnlyOffsite}. */
+  get isOnlyOffsite(): boolean {
+    return this.#options.backups.isOnlyOffsite;
+  }
+
+  get hasOffsiteTarget(): boolean {
+    return this.#options.backupRecords.hasOffsiteTarget;
+  }
+
+  /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
+  async backUp(
+    name: string,
+    signal: AbortSignal,
+  ): Promise<RestorePoint & { folders: string[]; warnings: string[] }> {
+    const action = `back up "${name}"`;
+    if (this.isOnlyOffsite) {
+      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore offsite backup"`);
+    }
+    this.#requireKnown(name);
+    const volumes = this.#options.restorePoints.currentVolumes(name);
+    if (volumes.length === 0) throw refusal(action, "precondition", "it has no volumes");
+    requireUsable(volumes, { ...this.#options, application: name, action });
+    const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
+      signal,
+    });
+    // The holders have written where the backups are, which the next command may ask this node.
+    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
+    await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
+    return {
+      atMs,
+      nodes: nodes.sort(),
+      warnings,
+      volumes: volumes.map(({ name }) => name),
+      folders: this.#folders(name),
+    };
+  }
+
+  async list(name: string, source: Source): Promise<ListedRestorePoints> {
+    this.#requireKnown(name);
+    return await this.#options.restorePoints.list(name, source);
+  }
+
+  /** See {@linkcode AppRestores.restore}. */
+  async restore(name: string, request: RestoreRequest): Promise<AppRestore> {
+    this.#requireKnown(name);
+    const restored = await this.#restores.restore(name, request);
+    return { ...restored, unchanged: [...restored.unchanged, ...this.#folders(name)] };
+  }
+
+  /** See `ListAppBackupsResponse.covered_folders`. */
+  coveredFolders(name: string): Record<string, string> {
+    return Object.fromEntries(
+      this.#options.store.folders(name).volumes.map(({ volume, path }) => [volume, path]),
+    );
+  }
+
+  /** Ends the announcements of restores. Returns the names of the volumes that had one. */
+  async acknowledge(name: string): Promise<string[]> {
+    const { inventory, registers, volumes } = this.#options;
+    this.#requireKnown(name);
+    const existing = inventory.volumes(name).filter(({ state }) => state !== "deleted");
+    const restored = (await readRegisters(existing, registers)).filter(({ restoredAtMs }) =>
+      restoredAtMs > 0
+    );
+    for (const register of restored) await volumes.restores.acknowledge(register);
+    return restored.map(({ name }) => name);
+  }
+
+  #requireKnown(name: string): void {
+    const { store, inventory } = this.#options;
+    if (!store.isKnown(name) && inventory.volumes(name).length === 0) throw notFound(name);
+  }
+
+  #folders(name: string): string[] {
+    return [
+      ...new Set(
+        this.#options.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
+      ),
+    ];
+  }
+}

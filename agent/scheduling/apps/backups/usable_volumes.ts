@@ -1,0 +1,90 @@
+/** What a backup or restore requires of an application's volumes. */
+
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import { commonFolder, dataPaths } from "../../../spec/folders.ts";
+import { isWithin, requestedVolumes } from "../../../spec/mounts.ts";
+import { owningApplication } from "../../../spec/replica_name.ts";
+import type { Register } from "../../../storage/volumes/core/register.ts";
+import type { Registers } from "../../../storage/volumes/registers.ts";
+import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
+import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
+import { refusal } from "../check_application.ts";
+import { outdatedProblem } from "../origins/mount_rules.ts";
+import { WAY_OUT } from "./restore_points.ts";
+
+interface Check {
+  application: string;
+  action: string;
+  store: AppFoldersOptions["store"];
+  core: Pick<ClusterCore, "unreachable" | "list">;
+  registers: Pick<Registers, "records">;
+}
+
+/** Throws unless it is certain that each volume is on one reachable node, and that the application's current data is not in Docker. */
+export function requireUsable(
+  volumes: readonly VolumeHolder[],
+  { application, action, store, core, registers }: Check,
+): void {
+  const folders = new AppFolders({ store, volumeRecords: registers.records }).of(application);
+  const outdated = outdatedProblem(folders);
+  if (outdated !== undefined) throw refusal(action, "precondition", outdated);
+  const incomplete = folders.origins.find(({ volume, isIncomplete }) =>
+    isIncomplete && volumes.some(({ name }) => name === volume)
+  );
+  if (incomplete !== undefined) {
+    const reason = `a deployment has not finished filling volume "${incomplete.volume}"; ` +
+      "repeat that deployment if it was interrupted";
+    throw refusal(action, "precondition", reason);
+  }
+  for (const { id, name, nodeId, nodeName } of volumes) {
+    if (volumes.some((other) => other.name === name && other.id !== id)) {
+      throw refusal(
+        action,
+        "precondition",
+        `two nodes have a volume "${name}"; "hypercore volume remove --node" deletes one with its data`,
+      );
+    }
+    if (core.unreachable([nodeId]).length > 0) {
+      const reason = `node "${nodeName}" with volume "${name}" is unreachable; ${WAY_OUT}`;
+      throw refusal(action, "unavailable", reason);
+    }
+  }
+}
+
+/** Throws `precondition` if a workload of another owner would go back in time with one of the volumes of these names. */
+export function requireNoSharers(
+  volumes: readonly string[],
+  { application, action, core, registers }: Check,
+): void {
+  const home = registers.records.homes.of(application);
+  const folders = (home?.folders ?? []).filter(({ volume }) => volumes.includes(volume));
+  for (const { nodeId, workload, workload: { sourceRequest: request } } of core.list()) {
+    if (request === undefined || workload.status === "stopped" || hasEnded(workload)) continue;
+    const owner = owningApplication(request) || workload.id;
+    const binds = (path: string) =>
+      request.mounts.some(({ type, source }) => type === "bind" && isWithin(source, path)) ||
+      commonFolder([path], dataPaths(request)) !== undefined;
+    const mounted = requestedVolumes(request).filter((name) => volumes.includes(name));
+    const folder = folders.find(({ path, volume }) =>
+      mounted.includes(volume) || (nodeId === home!.nodeId && binds(path))
+    );
+    const used = folder?.path ?? mounted.at(0);
+    if (used === undefined || owner === application) continue;
+    const ways = `first run "hypercore stop ${owner}", or fetch single files with "hypercore cp --at"`;
+    throw refusal(
+      action,
+      "precondition",
+      `${owner} uses ${used} too, whose files would all go back; ${ways}`,
+    );
+  }
+}
+
+/** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */
+export function readRegisters(
+  volumes: readonly { id: string }[],
+  registers: Pick<Registers, "records" | "read">,
+): Promise<Register[]> {
+  const known = volumes.flatMap(({ id }) => registers.records.get(id) ?? []);
+  return Promise.all(known.map(async (register) => (await registers.read(register)).value));
+}

@@ -1,0 +1,151 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { Replacements } from "../../agent/storage/volumes/replacements.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
+
+const application = "shop";
+
+/** Returns a database on n2, and two services without volumes on n1. "web" migrates the database over the network. */
+function shop(webImage: string) {
+  const service = (name: string, node: string, template: object) => ({
+    name,
+    template: {
+      memory: 64,
+      health: { test: ["CMD", "true"] },
+      constraints: [`node.name=${node}`],
+      ...template,
+    },
+  });
+  const mounts = [{ type: "volume", source: "shop_db", target: "/data" }];
+  const services = [
+    service("db", "n2", { imageRef: "db:1", mounts }),
+    service("web", "n1", { imageRef: webImage }),
+    {
+      ...service("edge", "n1", { imageRef: "edge:1" }),
+      dependsOn: [{ service: "web", condition: "started" }],
+    },
+  ];
+  return { name: application, services };
+}
+
+Deno.test("a restore undoes an update and the deletion of a volume", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const { nodes } = cluster;
+  const [n1, n2] = nodes;
+  for (const { engine } of nodes) {
+    engine.onExec = withoutShell();
+    ["db:1", "edge:1", "web:1", "web:2"].forEach((image, i) =>
+      engine.digests.set(image, `sha256:${`${i + 1}`.repeat(64)}`)
+    );
+  }
+  const apps = clientOf(n1, AppService);
+  const run = async (line: string, expectedCode = 0) => {
+    const { code, out, err } = await runCli([
+      ...line.split(" "),
+      "--api",
+      `127.0.0.1:${n1.running.apiAddress.port}`,
+    ]);
+    assert.equal(code, expectedCode, out + err);
+    await untilRecordsAgree(nodes);
+    return out + err;
+  };
+  const dir = `${n2.dataDir}/volumes/shop_db/data`;
+  const deploy = async (webImage: string) => {
+    const { event } = (await Array.fromAsync(apps.deploy({ application: shop(webImage) }))).at(-1)!;
+    assert.equal(event.case === "outcome" && event.value.problem, "");
+    await Deno.mkdir(dir, { recursive: true });
+    await until("the earlier version has drained", () => runningWeb() === webImage);
+    await untilRecordsAgree(nodes);
+  };
+  const write = (text: string) => Deno.writeTextFileSync(`${dir}/text`, text);
+  const read = () => Deno.readTextFileSync(`${dir}/text`);
+  const backUp = async () => JSON.parse(await run("backup shop --json")).at as string;
+  const runningWeb = () =>
+    n1.running.cluster.core.replicas(application).map(({ workload }) => workload)
+      .filter(({ status, sourceRequest }) =>
+        status === "running" && sourceRequest!.replica!.service === "web"
+      )
+      .map(({ sourceRequest }) => sourceRequest!.imageRef).join();
+
+  await deploy("web:1");
+  write("schema 1");
+  const first = await backUp();
+  await deploy("web:2");
+  write("schema 2");
+
+  await t.step("a service with another image stops before the data goes back", async () => {
+    const { prototype, prototype: { offer } } = Replacements;
+    const seen: string[] = [];
+    prototype.offer = () => {
+      seen.push(runningWeb());
+      return Promise.reject(new Error("the disk has failed"));
+    };
+    await run("restore shop", 1).finally(() => prototype.offer = offer);
+    assert.deepEqual([seen, read()], [[""], "schema 2"]);
+    await until("the failed restore has started it again", () => runningWeb() === "web:2");
+
+    const text = await run("restore shop --yes");
+    assert.match(text, /web stays stopped: it has the image web:2, but the backup was made with web:1\./);
+    assert.match(text, /hypercore up\n.*: hypercore start shop\/web\n/);
+    assert.deepEqual([runningWeb(), read()], ["", "schema 1"]);
+  });
+
+  await t.step("only a command that names the service starts it", async () => {
+    assert.match(await run("restart shop", 1), /a restore has left "web" stopped/);
+    assert.match(await run("start shop/edge", 1), /a restore has left "web" stopped/);
+    assert.equal(runningWeb(), "");
+  });
+
+  await t.step("a backup records the image of the data, not that of the stopped service", async () => {
+    await backUp();
+    await run("start shop/web");
+    await run("restart shop/edge");
+    assert.match(await run("restore shop"), /web stays stopped: .* made with web:1\./);
+    await deploy("web:1");
+    assert.equal(runningWeb(), "web:1");
+  });
+
+  await t.step("a deleted volume comes back on its node while the application is down", async () => {
+    await run("remove shop --volumes");
+    assert(!existsSync(dir));
+    assert.match(await run("backups shop"), new RegExp(`${first} .* shop_db\n`));
+    const text = await run("restore shop");
+    assert.match(
+      text,
+      /shop_db on n2 is restored; it had been deleted\n[^]*shop is down\. Start it with: hypercore up\n/,
+    );
+    assert.equal(read(), "schema 1");
+    assert.match(await run("backup shop"), /: shop_db on n1/);
+  });
+
+  await t.step("a volume that has taken the name of a deleted one gets its backup", async () => {
+    await deploy("web:1");
+    await run("remove shop --volumes");
+    await deploy("web:1");
+    write("empty");
+    const { volumes: [{ keptAs }], stoppedServices } = JSON.parse(await run(`restore shop --json`));
+    assert.deepEqual([read(), stoppedServices, runningWeb()], ["schema 1", [], "web:1"]);
+    assert.equal(await Deno.readTextFile(`${n2.dataDir}/volumes/${keptAs}/data/text`), "empty");
+  });
+
+  await t.step("a restore point without images needs a confirmation", async () => {
+    // A node with version 0.4.0 drops the context when it rewrites a catalog.
+    const store = n2.running.network.client(RepositoryService, n1.identity.nodeId);
+    for (const { repository, backups } of (await store.listCatalogs({})).catalogs) {
+      for (const backup of backups) {
+        await store.changeCatalog({ repository, added: { ...backup, context: "" } });
+      }
+    }
+    write("newer");
+    await assert.rejects(apps.restore({ application }), /does not record its images/);
+    await run("restore shop", 2);
+    assert.equal(read(), "newer");
+    await run("restore shop --yes");
+    assert.equal(read(), "schema 1");
+  });
+});
