@@ -9,12 +9,13 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { parsePorts, parsePublished } from "../spec/ports.ts";
 import type { WorkloadContext } from "./context.ts";
+import { servicesOnSameData } from "./shared_data.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
 
 /** Returns which of several workloads this node would admit, by the checks of a spawn, and its room for them. Creates nothing. */
 export async function preview(
   context: WorkloadContext,
-  { requests, replacedIds, endingIds, skipsPorts }: PreviewRequest,
+  { requests, replacedIds, endingIds, skipsPorts, comparesMounts }: PreviewRequest,
 ): Promise<PreviewResponse> {
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
@@ -32,11 +33,13 @@ export async function preview(
     if (refusal !== undefined) throw refusal;
     admitted.push(spec);
   };
+  const sharers = comparesMounts ? await servicesOnSameData(context, requests) : [];
   const verdicts = [];
   for (const [at, request] of requests.entries()) {
     verdicts.push({
       refusal: await checks[at].then(admit).then(() => "", reasonOf),
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
+      servicesOnSameData: sharers.at(at),
     });
   }
   const { milliCpus, memoryBytes, workloads, addresses } = context.ledger.room(
@@ -44,6 +47,7 @@ export async function preview(
   );
   return create(PreviewResponseSchema, {
     verdicts,
+    hasComparedMounts: comparesMounts,
     freeMilliCpus: milliCpus,
     freeMemoryBytes: BigInt(memoryBytes),
     usedMemoryMib: context.memory.usedMib(replacedIds.filter((id) => context.workloads.has(id))),

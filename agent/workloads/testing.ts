@@ -238,6 +238,7 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   areMirrored: () => false,
   check: done,
   findSources: () => Promise.resolve([]),
+  dataPath: (name) => `/volumes/${name}/data`,
   acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),
   list: () => Promise.resolve([]),
   remove: done,

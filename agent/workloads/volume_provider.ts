@@ -12,6 +12,8 @@ export interface VolumeProvider {
   ): Promise<void>;
   /** Returns those of these paths at which this node has files that the workloads of an application, or of none, may mount. */
   findSources(paths: readonly string[], application?: string): Promise<string[]>;
+  /** Returns the path at which this node has, or would have, the files of a volume. */
+  dataPath(name: string): string;
   /** Prepares the mounts of a workload that is about to start, and creates missing volumes. */
   acquire(
     mounts: readonly ContainerMount[],

@@ -173,7 +173,10 @@ export function bindMount(source: string, destination: string, ...options: strin
   return { type: "bind", source, destination, options: ["rbind", ...options] };
 }
 
+/** Directory of the VMM's container that has the sources of a container's mounts. */
+export const SHARED_MOUNTS = "/share/mounts";
+
 /** Returns the path of the source of a container's mount, both in the VMM's container and in the guest. */
 export function sharedPath(index: number): string {
-  return `/share/mounts/${index}`;
+  return `${SHARED_MOUNTS}/${index}`;
 }

@@ -16,6 +16,7 @@ import {
   PlanSchema,
   type Service,
   type ServiceRelease,
+  type SharedData,
   type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { DockerMigrationSchema } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
@@ -188,6 +189,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "is
   /** Orphans and services of inactive profiles that do not run. A change that would start one is refused. */
   dormant?: string[];
   warnings?: string[];
+  /** Throws if a new service would write to the data of an orphan that stays. */
+  checkOrphans?: (sharedData: readonly SharedData[]) => void;
   /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
   followsNodes?: boolean;
 }
@@ -294,8 +297,11 @@ export class AppChanges {
     const merged = mergeServices(declared, { deployed, chosen, merge });
     const { services, updated, orphans } = merged;
     const enabled = deployed.filter(({ isDisabled }) => !isDisabled).map(({ name }) => name);
-    const problem = orphanProblem(merged, { application: name, deployed: enabled, running });
-    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    const checkOrphans = (sharedData: readonly SharedData[]) => {
+      const problem = orphanProblem(merged, { application: name, deployed: enabled, running, sharedData });
+      if (problem !== undefined) throw refusal(action, "precondition", problem);
+    };
+    checkOrphans([]);
     const warning = `these files lack ${
       orphans.join(", ")
     }; such services stay until you add --remove-orphans`;
@@ -308,6 +314,7 @@ export class AppChanges {
       isChosen: (service) => updated.includes(service),
       isStarted: (service) => chosen.includes(service),
       isRerun,
+      checkOrphans,
       optionalServices: [
         ...enabled.filter((service) => !chosen.includes(service) && !running.includes(service)),
         ...sideJobs(services, { chosen, running }),
@@ -742,7 +749,7 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) {
-        const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(
+        const checked = await this.#options.preflight.check(
           name,
           {
             key,
@@ -754,6 +761,9 @@ export class AppChanges {
             ...options,
           },
         );
+        const { plannedNodes, forcedOrders, sharedData, volumeNodes, warnings } = checked;
+        asked.checkOrphans?.(sharedData);
+        revision.sharedData = sharedData;
         revision.plannedNodes = plannedNodes;
         revision.forcedOrders = forcedOrders;
         plan.notes.push(...paceNotes(revision, changes));

@@ -1,11 +1,12 @@
 /** How `up` merges the services of its files into a deployed application, by the rules of Docker Compose. */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Merge, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Merge, Service, ServiceRelease, SharedData } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { commonFolder, writtenFolders } from "../../spec/folders.ts";
 import { applicationAddresses } from "./check_application.ts";
+import { sharesMounts } from "./core/start_plan.ts";
 import { isSuspended, type Observed } from "./core/troubles.ts";
 
 /** The services of an application after a merge. */
@@ -56,10 +57,12 @@ export function mergeServices(
  */
 export function orphanProblem(
   { services, updated, orphans }: Merged,
-  { application, deployed, running }: {
+  { application, deployed, running, sharedData = [] }: {
     application: string;
     deployed: readonly string[];
     running: readonly string[];
+    /** What the nodes have found by comparing mounts, if they were asked already. */
+    sharedData?: readonly SharedData[];
   },
 ): string | undefined {
   const added = services.filter(({ name, isDisabled }) =>
@@ -68,7 +71,8 @@ export function orphanProblem(
   for (const orphan of services.filter(({ name }) => orphans.includes(name))) {
     const advice = `--remove-orphans removes "${orphan.name}", which these files lack`;
     for (const service of added) {
-      const data = commonFolder(writtenData(service.template!), writtenData(orphan.template!));
+      const data = commonFolder(writtenData(service.template!), writtenData(orphan.template!)) ??
+        (sharesMounts([service.name, orphan.name], sharedData) ? "the same files" : undefined);
       if (data !== undefined && running.includes(orphan.name)) {
         return `the new service "${service.name}" would write to ${data} while "${orphan.name}" does; ${advice}. ` +
           "If both are to run, give all their files with -f";

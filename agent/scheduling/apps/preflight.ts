@@ -1,6 +1,12 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Plan, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type Plan,
+  type Service,
+  type SharedData,
+  SharedDataSchema,
+  type TakeOver,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -13,7 +19,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { hasData, pinnedFolders } from "../../spec/folders.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { Room } from "./core/packing.ts";
@@ -33,7 +39,7 @@ import {
   type Successor,
 } from "./core/rolling_room.ts";
 import { desiredReplicas, type Situation } from "./core/situation.ts";
-import { ailingHolder, followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
+import { ailingHolder, followsFolders, inTheWay, replicaRequest, shareFiles } from "./core/start_plan.ts";
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./left_volumes.ts";
@@ -78,6 +84,8 @@ interface Turnover {
   ending: ListedInstance[];
   /** Those that stop before their successors start, but only in their turn of a rolling update. */
   yielding: ListedInstance[];
+  /** The replaced instances of services that the revision no longer has. */
+  removed: ListedInstance[];
 }
 
 /** Finds out whether the new replicas of a revision can start, before anything changes. See docs/explanations/applications.md. */
@@ -89,13 +97,13 @@ export class Preflight {
   }
 
   /**
-   * Returns where they find room, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
+   * Returns where they find room, whose data they take, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
    * if no node takes a replica, or if they do not fit together.
    */
   async check(
     application: string,
     subject: Subject,
-  ): Promise<RollingRoomPlan & { warnings: string[] }> {
+  ): Promise<RollingRoomPlan & { sharedData: SharedData[]; warnings: string[] }> {
     const idle = subject.value.services.find(({ service, nodes }) =>
       service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
       joinedService(service!.template!) === undefined
@@ -112,7 +120,7 @@ export class Preflight {
     }
     const turnover = await this.#turnover(application, subject);
     if (turnover.starts.length === 0) {
-      return { plannedNodes: {}, volumeNodes: {}, forcedOrders: {}, warnings: [] };
+      return { plannedNodes: {}, volumeNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] };
     }
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
@@ -124,12 +132,13 @@ export class Preflight {
     const rooms = new Map<string, Room>();
     const usedMib: Record<string, number> = {};
     const warned: { name: string; text: string }[] = [];
+    const shared = new Map<string, SharedData>();
     const takeOver = subject.isDryRun ? subject.takeOver : undefined;
     const nameOf = (id: string) => names.get(id)!;
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
-          const { room, usedMemoryMib, warnings } = await this.#survey(nodeId, {
+          const { room, usedMemoryMib, sharedData = [], warnings } = await this.#survey(nodeId, {
             ...turnover,
             vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
             pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
@@ -138,6 +147,7 @@ export class Preflight {
           if (room !== undefined) rooms.set(nodeId, room);
           // If all old replicas stop first, the update adds nothing. It may be the cure for a full memory.
           if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
+          for (const each of sharedData) shared.set(`${each.service} ${each.earlierService}`, each);
           warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));
         }),
       );
@@ -158,7 +168,13 @@ export class Preflight {
           (takeOverNodes(atSources(replicas, { nameOf, sourceNodes: subject.sourceNodes }), target) ??
             takeOverNodes(replicas, target));
         const plannedNodes = { ...plan.plannedNodes, ...pinned };
-        return { ...plan, plannedNodes, volumeNodes: near ?? plan.volumeNodes, warnings: combined(warned) };
+        return {
+          ...plan,
+          plannedNodes,
+          volumeNodes: near ?? plan.volumeNodes,
+          sharedData: [...shared.values()],
+          warnings: combined(warned),
+        };
       }
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
     }
@@ -207,7 +223,7 @@ export class Preflight {
     const others = covered.services.flatMap(needsOfNode).length === 0
       ? []
       : core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
-    const question = { requests, starts: [], replaced: [], ending: [], yielding: [], signal };
+    const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
     // A node that is not asked, or does not answer, may have all that it takes.
     const refusals = await Promise.all(others.map(async (node, at) => {
       const isAsked = at < MAX_ASKED && couldTake(node);
@@ -281,7 +297,10 @@ export class Preflight {
         formerId: before?.workload.id,
       });
     }
-    return { starts, replaced, ending: [...ending], yielding };
+    const removed = replaced.filter(({ workload }) =>
+      !desired.some(({ release }) => release.service!.name === workload.sourceRequest?.replica?.service)
+    );
+    return { starts, replaced, ending: [...ending], yielding, removed };
   }
 
   /** Keeps the replicas of a `TakeOver` that have pinned folders on this node, where their data is. Returns its id by their ids. */
@@ -321,7 +340,9 @@ export class Preflight {
   async #survey(
     nodeId: string,
     options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
-  ): Promise<{ room?: Room; usedMemoryMib?: Record<string, number>; warnings: string[] }> {
+  ): Promise<
+    { room?: Room; usedMemoryMib?: Record<string, number>; sharedData?: SharedData[]; warnings: string[] }
+  > {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
@@ -336,20 +357,37 @@ export class Preflight {
     try {
       const answer = await this.#ask(nodeId, { ...options, requests });
       const warnings: string[] = [];
+      const sharedData: SharedData[] = [];
       for (const [at, replicas] of services.entries()) {
-        const { refusal, portRefusal } = answer.verdicts[at];
+        const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
+        const { name: service, template } = replicas[0].service;
+        // A node that cannot compare mounts may have any removed service on the data.
+        const earlier = answer.hasComparedMounts || !hasData(template!)
+          ? servicesOnSameData
+          : servicesWithData(options.removed, nodeId);
+        for (const earlierService of earlier) {
+          if (this.#isEvident(replicas[0].eligibility.request, earlierService)) continue;
+          sharedData.push(create(SharedDataSchema, { service, earlierService }));
+        }
         const reason = refusal || portRefusal;
         if (reason !== "") replicas.forEach(({ eligibility }) => eligibility.refuse(nodeId, reason));
         if (portRefusal !== "") {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      return { room: roomOf(answer), usedMemoryMib: answer.usedMemoryMib, warnings };
+      return { room: roomOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
       return { warnings: [`nothing was checked there: ${reasonOf(error)}`] };
     }
+  }
+
+  /** Reports whether the names of volumes and paths already show that a request shares files with all replicas of a service. */
+  #isEvident(request: VmSpawnRequest, service: string): boolean {
+    return this.#options.core.replicas(request.replica!.application)
+      .filter(({ workload }) => workload.sourceRequest?.replica?.service === service)
+      .every(({ workload }) => shareFiles(request, workload.sourceRequest!));
   }
 
   #ask(
@@ -371,6 +409,7 @@ export class Preflight {
       }),
       replacedIds: idsOf(replaced),
       endingIds: idsOf(ending),
+      comparesMounts: true,
     });
     if (nodeId === this.#options.nodeId) return manager.preview(question);
     return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });
@@ -393,6 +432,12 @@ function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Me
       throw serviceError(error, { service, action });
     }
   });
+}
+
+/** Returns the services of those instances that have data on a node. */
+function servicesWithData(instances: readonly ListedInstance[], nodeId: string): string[] {
+  return instances.filter((each) => each.nodeId === nodeId && hasData(each.workload.sourceRequest!))
+    .map(({ workload }) => workload.sourceRequest!.replica!.service);
 }
 
 interface Measured {

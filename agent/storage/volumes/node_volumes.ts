@@ -133,6 +133,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.#leases.require((await this.copies.require(name, { signal })).volume);
   }
 
+  dataPath(name: string): string {
+    return this.store.dataPath(name);
+  }
+
   /** See {@linkcode findSources}. */
   findSources(paths: readonly string[], application?: string): Promise<string[]> {
     return findSources(paths, this.#options.allowlist.paths(application));

@@ -118,4 +118,22 @@ export async function projectSteps(
     );
     await ok("down");
   });
+  await t.step("a service that is renamed with its directory stops before its successor starts", async () => {
+    // The service holds the lock until it is stopped, and exits if another one has it.
+    const script = "mkdir /data/lock || exit 1; trap 'rmdir /data/lock; exit' TERM; sleep 1d & wait";
+    const healthcheck = { test: "test -e /data/lock", start_interval: "100ms" };
+    const define = (name: string) => {
+      const service = { image, command: ["sh", "-c", script], healthcheck, volumes: [`./${name}:/data`] };
+      return Deno.writeTextFile(`${folder}/compose.yaml`, JSON.stringify({ services: { [name]: service } }));
+    };
+    await define("uploads");
+    await ok("up", "--in-place", "--yes");
+    await Deno.rename(`${folder}/uploads`, `${folder}/media`);
+    await define("media");
+    const { err } = await agent.cli([...file, "up", "--yes"]);
+    assert.match(err, /"media" would write to the same files while "uploads" does; --remove-orphans/);
+    await ok("up", "--yes", "--remove-orphans");
+    assert.equal(await ok("exec", "media", "cat", "/data/rows"), "second+\n");
+    await ok("down", "-t", "0");
+  });
 }

@@ -23,7 +23,7 @@ import { applicationAddresses } from "../check_application.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
-import { shareData, shareFiles } from "./start_plan.ts";
+import { shareData, shareFiles, sharesMounts } from "./start_plan.ts";
 
 /** Returns the new replicas that run with data, or did when their node was last heard of. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
@@ -179,7 +179,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
       // An old version must not return to data that it has handed over, or that may be half migrated.
-      const losesData = sharesData(old) &&
+      const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);
     }

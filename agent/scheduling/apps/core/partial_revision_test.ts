@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { SharedDataSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { MISSING_MS, READY_MS, UNREACHABLE_MS } from "./limits.ts";
 import { earlierRevision } from "./plan.ts";
 import { AppBench, type Services } from "./testing.ts";
@@ -50,6 +52,19 @@ Deno.test("a failed update keeps what runs with data, and undoes the rest", () =
       ["failed", expected, expected],
       `${db} ${web}`,
     );
+  }
+});
+
+Deno.test("a removed service never runs beside one that has its data under another name", () => {
+  for (const [tag, survivor] of [["v2", "new.1 v2"], ["sick", "new.1 sick"], ["exit", "old.1 v1"]]) {
+    const bench = after({ old: { image: "db:v1", volume: "before" } });
+    const revision = bench.revisions.get(bench.deploy({ new: { image: `db:${tag}`, volume: "after" } }))!;
+    revision.sharedData = [create(SharedDataSchema, { service: "new", earlierService: "old" })];
+    for (let elapsedMs = 0; elapsedMs < 2 * SETTLED_MS; elapsedMs += 100) {
+      bench.advance(100);
+      assert(bench.running.length <= 1, `${tag}: ${bench.running}`);
+    }
+    assert.deepEqual(bench.running, [survivor]);
   }
 });
 

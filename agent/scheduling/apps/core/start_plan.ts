@@ -8,6 +8,7 @@ import {
   type HaltedReplica,
   HaltedReplicaSchema,
   type ServiceRelease,
+  type SharedData,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import {
@@ -254,9 +255,9 @@ export class StartPlan {
   }
 
   #inTheWay(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
-    const { application, instances } = this.#situation;
+    const { application, instances, target: { sharedData } } = this.#situation;
     const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
-    return inTheWay(replica, { application, others, templates: this.#templates, isRolled });
+    return inTheWay(replica, { application, others, templates: this.#templates, sharedData, isRolled });
   }
 
   /**
@@ -421,10 +422,12 @@ export function replicaRequest(
  */
 export function inTheWay(
   replica: DesiredReplica,
-  { application, others, templates, isRolled }: {
+  { application, others, templates, sharedData = [], isRolled }: {
     application: string;
     others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
+    /** See `AppRevision.shared_data`. */
+    sharedData?: readonly SharedData[];
     isRolled: boolean;
   },
 ): ListedInstance[] {
@@ -442,8 +445,20 @@ export function inTheWay(
     // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       [sourceRequest, theirs!].map(asRealPaths).some(hasData);
-    return isReplaced || isPredecessor || (theirs !== undefined && shareFiles(service!.template!, theirs));
+    const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
+    return isReplaced || isPredecessor || hasSameMounts ||
+      (theirs !== undefined && shareFiles(service!.template!, theirs));
   });
+}
+
+/** Reports whether two services were found to write to the same files. The order does not matter, because a rollback reverses it. */
+export function sharesMounts(
+  [a, b]: readonly [string, string | undefined],
+  sharedData: readonly SharedData[],
+): boolean {
+  return sharedData.some(({ service, earlierService }) =>
+    (service === a && earlierService === b) || (service === b && earlierService === a)
+  );
 }
 
 /** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */

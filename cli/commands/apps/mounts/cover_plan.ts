@@ -46,7 +46,9 @@ export async function planCovering(
 ): Promise<CoverPlan> {
   const { project: { application }, action, io } = deployment;
   const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
-    each.application === application.name && !belongsToNode(each.path) && commonFolder([each.path], paths)
+    each.application === application.name && !belongsToNode(each.path) &&
+    // A service keeps a directory that was renamed, and the directory may be among these paths now.
+    (commonFolder([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
   );
   const job = users.find(({ service }) => service === undefined);
   if (job !== undefined) {

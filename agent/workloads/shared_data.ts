@@ -1,0 +1,76 @@
+import { posix } from "node:path";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { SHARED_MOUNTS } from "../../runtime/vm/specs.ts";
+import {
+  type FileLocation,
+  haveCommonFiles,
+  locationsAt,
+  locationsMountedBy,
+} from "../../runtime/volumes/file_locations.ts";
+import { type HostMount, readMountTable } from "../../runtime/volumes/mount_table.ts";
+import { isVolumeName } from "../../runtime/volumes/names.ts";
+import { realPaths } from "../../runtime/volumes/node_paths.ts";
+import { dataPaths } from "../spec/folders.ts";
+import { isVm } from "../spec/vm.ts";
+import type { WorkloadContext } from "./context.ts";
+import type { VolumeProvider } from "./volume_provider.ts";
+import type { Workload } from "./workload.ts";
+
+interface Host {
+  volumes: Pick<VolumeProvider, "dataPath">;
+  table: readonly HostMount[];
+}
+
+/**
+ * Returns, for each request, the services of its application whose replicas on this node write to files that the request would write to.
+ * It compares what is mounted, so it also finds a replica whose directory was renamed after its start.
+ */
+export async function servicesOnSameData(
+  context: WorkloadContext,
+  requests: readonly VmSpawnRequest[],
+): Promise<string[][]> {
+  const applications = requests.filter((each) => writtenMounts(each).length > 0)
+    .map(({ replica }) => replica?.application);
+  const replicas = [...context.workloads.values()]
+    .filter(({ spec: { replica } }) => replica !== undefined && applications.includes(replica.application));
+  if (replicas.length === 0) return requests.map(() => []);
+  const host = { volumes: context.options.volumes, table: readMountTable() };
+  const writers = await Promise.all(
+    replicas.map(async (each) => ({ ...each.spec.replica!, locations: await writtenBy(each, host) })),
+  );
+  return await Promise.all(requests.map(async (request) => {
+    const wanted = await requestedBy(request, host);
+    const found = writers.filter(({ application, locations }) =>
+      application === request.replica?.application && haveCommonFiles(locations, wanted)
+    );
+    return [...new Set(found.map(({ service }) => service))];
+  }));
+}
+
+/** Returns what a workload writes to now or, if it does not run, would write to after its next start. */
+async function writtenBy({ spec, record, container }: Workload, host: Host): Promise<FileLocation[]> {
+  const targets = writtenMounts(record.request).map(({ target }) => target);
+  if (targets.length === 0) return [];
+  const mounted = container?.pid
+    ? await locationsMountedBy(container.pid, isVm(spec) ? [SHARED_MOUNTS] : targets)
+    : [];
+  return mounted.length > 0 ? mounted : await requestedBy(record.request, host);
+}
+
+/** Returns what a workload would write to if it started now. */
+async function requestedBy(request: VmSpawnRequest, { volumes, table }: Host): Promise<FileLocation[]> {
+  const locations = [];
+  for (const { type, source, subpath } of writtenMounts(request)) {
+    const [base] = await realPaths([type === "volume" ? volumes.dataPath(source) : source]);
+    locations.push(...locationsAt(posix.join(base, subpath), table));
+  }
+  return locations;
+}
+
+function writtenMounts({ mounts }: VmSpawnRequest): VmSpawnRequest["mounts"] {
+  return mounts.filter((mount) =>
+    mount.type === "volume"
+      ? isVolumeName(mount.source) && !mount.readOnly
+      : dataPaths({ mounts: [mount] }).length > 0
+  );
+}
