@@ -364,7 +364,11 @@ export class AppChanges {
   /** Returns the record that outlives an application. */
   #foldersAfterRemoval(name: string, action: string) {
     const { store, appVolumes } = this.#options;
-    const folders = { ...new AppFolders(this.#options).of(name), claims: claimsToStore(name, this.#options) };
+    const folders = {
+      ...new AppFolders(this.#options).of(name),
+      claims: claimsToStore(name, this.#options),
+      isFromDocker: false,
+    };
     const { isRemoving, revision } = store.record(name)!;
     if (isRemoving || store.revision(name, revision) === undefined) return folders;
     const policy = baseOf(this.#current(name, action))!.backup;
@@ -679,6 +683,7 @@ export class AppChanges {
       const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
       const moved = {
         ...guarded,
+        isFromDocker: current === undefined ? options.takeOver !== undefined : guarded.isFromDocker,
         updatedImages: updatedImages(guarded.updatedImages, {
           ...asked,
           before,
@@ -781,7 +786,7 @@ export class AppChanges {
       for (const group of left) await leftVolumes.bring(group, options);
       isChanged = true;
       await store.putHostnames(name, inherited);
-      await store.putFolders(name, {
+      const stored = {
         ...moved,
         claims: claimsToStore(name, { ...this.#options, next: revision }),
         dockerMigration: options.takeOver?.isLocal
@@ -791,7 +796,11 @@ export class AppChanges {
             atMs: this.#options.nowMs(),
           })
           : moved.dockerMigration,
-      });
+      };
+      // If this agent dies before the application's record is stored, the copies must stay incomplete: their sources remain in use.
+      const hasCopies = Boolean(asked.sources?.copyId);
+      if (hasCopies) await store.putPendingFolders(name, { revision: key, folders: stored });
+      else await store.putFolders(name, stored);
       await homes.assign(name, home);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.
@@ -802,6 +811,7 @@ export class AppChanges {
         byMinority,
         addresses,
       }, { ...author, revision, contents });
+      if (hasCopies) await store.putFolders(name, stored);
       await images.commit();
       return { plan, revision: key };
     } finally {

@@ -17,6 +17,7 @@ import {
   AppRolloutSchema,
   type Content,
   type Dependency,
+  PendingFoldersSchema,
   type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -530,17 +531,26 @@ export class AppStore
 
   /** Returns an application's folders of nodes as they were stored, also after its removal. app_folders.ts tells which still count. */
   folders(name: string): AppFolders {
-    return fromBinary(AppFoldersSchema, this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array());
+    const value = this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array();
+    return this.#committed(name, fromBinary(AppFoldersSchema, value));
   }
 
   /** Returns the stored folders of all applications, by their names. */
   allFolders(): Map<string, AppFolders> {
     return new Map(
       this.#records.list(FOLDERS).flatMap((record) => {
+        const name = ownerOf(record.key);
         const folders = this.#records.read(record, (value) => fromBinary(AppFoldersSchema, value));
-        return folders === undefined ? [] : [[ownerOf(record.key), folders]];
+        return folders === undefined ? [] : [[name, this.#committed(name, folders)]];
       }),
     );
+  }
+
+  /** Returns the pending folders if their revision has become the desired one, and otherwise the folders from before it. */
+  #committed(name: string, { pending, ...before }: AppFolders): AppFolders {
+    return pending !== undefined && pending.revision === this.record(name)?.revision
+      ? pending.folders!
+      : before;
   }
 
   /** Returns the covered folders of all applications, as of their last changes, without those that were released. */
@@ -556,6 +566,14 @@ export class AppStore
     const value = toBinary(AppFoldersSchema, folders);
     if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;
     await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));
+  }
+
+  /**
+   * Stores folders that count only once {@linkcode putRecord} has made `revision` the desired one. Call {@linkcode putFolders} with
+   * them after that, for nodes that run version 0.4.0.
+   */
+  async putPendingFolders(name: string, pending: { revision: string; folders: AppFolders }): Promise<void> {
+    await this.putFolders(name, { ...this.folders(name), pending: create(PendingFoldersSchema, pending) });
   }
 
   level(quota: Quota): QuotaLevel {

@@ -6,6 +6,7 @@ import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { DeployOptions, ProjectSource } from "./deployment.ts";
 import { hasBarrier, liftUnneededBarrier } from "./docker/barrier.ts";
+import { isMigrated } from "./docker/present.ts";
 import { confirmFormerVersions } from "./docker/versions.ts";
 import { barDocker, planBarrier } from "./docker/writers.ts";
 import { CommandJournal } from "./journal/mod.ts";
@@ -45,6 +46,12 @@ export async function deployProject(
   const command = { services, recreated, journal, api: connectApi(options, output.io) };
   try {
     const own = await deploymentOf(project, { ...command, options, io: output.io });
+    if (options.fromDocker && await isMigrated(own)) {
+      await io.err(
+        `note: "${project.application.name}" is migrated already, so it keeps its data and nothing is copied from Docker\n`,
+      );
+      return await deploy([], { ...options, fromDocker: undefined, with: undefined }, io);
+    }
     const unbarred = own.isAtHome && !options.fromDocker ? await planBarrier(own) : [];
     const read = async ({ options, io }: ProjectSource) =>
       await deploymentOf(await readProject({ ...options, services }, io), { ...command, options, io });

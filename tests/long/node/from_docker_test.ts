@@ -101,9 +101,12 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     assert.equal(await describeFiles(`${path}/odd`), odd);
   });
 
-  await t.step("a second move is refused, and a later deployment keeps the host name", async () => {
+  await t.step("a second migration copies nothing, and a later deployment keeps the host name", async () => {
+    await inDb("echo ours >/data/ours");
     const again = await shop.hypercore(["up", "--from-docker", "--yes"]);
-    assert.match(again.err, /it is here already, and its data may be newer/);
+    assert.equal(again.code, 0, again.err);
+    assert.match(again.err, /is migrated already/);
+    assert.equal(await inDb("cat /data/ours; rm /data/ours"), "ours");
     const { code, err } = await shop.hypercore(["up", "--force-recreate", "db"]);
     assert.equal(code, 0, err);
     assert.equal(await inDb("hostname; cat /www/index.html"), `${hostname}\n16`);

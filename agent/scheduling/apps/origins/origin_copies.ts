@@ -37,7 +37,8 @@ type Call = OnBehalf & { signal: AbortSignal };
 
 /**
  * Records which volumes a client is about to fill. Each import is atomic, but a client can die between two, and an original can change
- * after its copy. So a copy counts only once its deployment is stored. Until then no workload has mounted it, and it can be deleted.
+ * after its copy. So a copy counts only once the last record of its deployment is stored. Until then no workload has mounted it, and it
+ * can be deleted.
  */
 export class OriginCopies {
   readonly #options: OriginCopiesOptions;

@@ -3,14 +3,16 @@
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
-import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 import type { VolumeSelection } from "../journal/changes.ts";
+import { hasBarrier } from "./barrier.ts";
 
 /** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
 export function presentVolumes(
@@ -43,6 +45,19 @@ export async function selectedVolumes({ names, slots }: VolumeSelection, api: Ap
   return volumes.filter(({ name, node }) =>
     node !== "" && (names.includes(name) || slots.some((slot) => slot === slotOfVolume(name)))
   );
+}
+
+/**
+ * Reports whether an earlier command has completed this migration, including the projects of `--with`, and Docker is still blocked.
+ * The cluster then has the newest data.
+ */
+export async function isMigrated({ project, options, api, action, io }: Deployment): Promise<boolean> {
+  for (const application of [project.application.name, ...(options.with ?? []).map(normalizedName)]) {
+    const { isDeployed, folders } = await api.client(AppService).getFolders({ application })
+      .catch(api.failure(action));
+    if (!isDeployed || !folders?.isFromDocker || !await hasBarrier(application, io)) return false;
+  }
+  return true;
 }
 
 /**

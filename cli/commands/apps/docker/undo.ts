@@ -5,6 +5,7 @@ import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
@@ -50,16 +51,20 @@ async function discard(
 ): Promise<boolean> {
   const { application } = takeOver;
   const action = `Cannot remove "${application}"`;
+  const noteDiscarded = async () => {
+    takeOver.isDiscarded = true;
+    await journal.save().catch(() => {}); // at worst, its volumes stay
+  };
+  // If the removal is interrupted, the next attempt may find no application, and must still set its volumes aside.
+  if (await findApplication(api, application) !== undefined) await noteDiscarded();
   try {
     for await (
       const { event } of api.client(AppService).remove({ application, onlyIfWithheld: true }, {
         timeoutMs: 0,
       })
     ) {
-      if (event.case === "plan") {
-        takeOver.isDiscarded = true;
-        await journal.save().catch(() => {}); // at worst, its volumes stay
-      }
+      // The agent may have stored the application only after the question above.
+      if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);
       }
@@ -99,7 +104,11 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
     ).catch(warn);
   }
   for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
-    await keepVolumes(each, undoing).catch(warn);
+    await keepVolumes(each, undoing).catch((error) => {
+      // Without the agent's answer, the journal must stay, so that this is repeated.
+      if (ConnectError.from(error.cause).code !== Code.FailedPrecondition) throw error;
+      return warn(error);
+    });
   }
   for (const imageRef of new Set(images)) {
     await api.client(ImageService).removeImage({ imageRef })

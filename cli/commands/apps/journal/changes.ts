@@ -59,7 +59,7 @@ export interface BegunTakeOver {
   volumes: VolumeSelection;
   /** Whether a service has the node's network, where nothing keeps clients from it. */
   isExposed: boolean;
-  /** Set once it can no longer serve. */
+  /** Set once an undo has found the application, and is about to remove it. */
   isDiscarded?: boolean;
 }
 

@@ -35,7 +35,7 @@ export async function awaitJournal(
 ): Promise<void> {
   if (!readJournal(path)?.applications.includes(application)) return;
   await io.err(`waiting for an earlier deployment of "${application}"; its output is in ${path}.log\n`);
-  await settle(path, io).catch((cause) => {
+  const fail = (cause: unknown): never => {
     throw new CommandError(
       `Cannot undo the earlier deployment of "${application}": ${
         reasonOf(cause)
@@ -43,7 +43,13 @@ export async function awaitJournal(
       exitCode.failed,
       { cause },
     );
-  });
+  };
+  await settle(path, io).catch(fail);
+  // A migration that clients can reach already is left to its rollout, whose outcome decides what the next command must do.
+  while (readJournal(path)?.changes.takeOvers.length) {
+    await io.sleep(RETRY_MS, new AbortController().signal);
+    await settle(path, io).catch(fail);
+  }
 }
 
 async function settle(path: string, io: Io): Promise<void> {
