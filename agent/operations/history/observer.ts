@@ -86,8 +86,8 @@ export class Observer {
         instance: { ...instance, state: { ...instance.state, startedAtMs }, absence: this.#unseen(lastRun) },
       };
     };
-    const services = observation.services.map(({ name, replicas, others }) => ({
-      name,
+    const services = observation.services.map(({ replicas, others, ...service }) => ({
+      ...service,
       replicas: replicas.map(away),
       others: others.map(away),
     }));
@@ -107,17 +107,17 @@ export class Observer {
       const statuses = new Map(
         present.get(service!.name)?.map(({ workload }) => [workload.id, workload.status]),
       );
-      const wanted = new Set(
-        replicaIds.filter((id) =>
-          !completedIds.includes(id) &&
-          !["completed", "stopped"].includes(statuses.get(id) ?? (suspendedIds.includes(id) ? "stopped" : ""))
-        ),
-      );
+      const statusOf = (id: string) =>
+        completedIds.includes(id)
+          ? "completed"
+          : statuses.get(id) ?? (suspendedIds.includes(id) ? "stopped" : "");
+      const wanted = new Set(replicaIds.filter((id) => !["completed", "stopped"].includes(statusOf(id))));
       const observed = (ids: Iterable<string>) => Array.from(ids, (id) => this.#replica(id, nowMs));
       return {
         name: service!.name,
         replicas: observed(wanted),
         others: observed(statuses.keys().filter((id) => !wanted.has(id))),
+        isStopped: wanted.size === 0 && replicaIds.some((id) => statusOf(id) === "stopped"),
       };
     });
     return {
@@ -133,6 +133,8 @@ export class Observer {
         problem,
         isOld: revision === serving || nowMs - Number(changedAtMs) > OLD_ROLLOUT_MS,
         isRollingBack: phase === "failed" && addedIds.length > 0,
+        stoppedServices: apps.revision(name, revision)?.stoppedServices,
+        isMigration: rollout.isWithheld,
       },
     };
   }

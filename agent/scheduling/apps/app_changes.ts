@@ -995,6 +995,9 @@ export class AppChanges {
       followsNodes,
       optionalServices: next.optionalServices,
       isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
+      stoppedServices: next.sources?.stoppedServices.filter((each) =>
+        earlier.some(({ service }) => service!.name === each)
+      ),
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",

@@ -24,6 +24,8 @@ export interface ObservedService {
   replicas: readonly ObservedReplica[];
   /** Further replicas, as during an update. */
   others: readonly ObservedReplica[];
+  /** Whether `replicas` is empty because they were stopped. */
+  isStopped?: boolean;
 }
 
 export interface ObservedReplica {
@@ -61,6 +63,10 @@ export interface ObservedRollout {
   isOld: boolean;
   /** Whether replicas of the failed revision still receive requests. */
   isRollingBack: boolean;
+  /** The services that the client has stopped for the revision. Unlike an operator's stop, that is an outage. */
+  stoppedServices?: readonly string[];
+  /** Whether the revision replaces containers of Docker, which the client has stopped. */
+  isMigration?: boolean;
 }
 
 /** How an incident has ended, or what it waits for. */

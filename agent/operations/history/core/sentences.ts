@@ -17,6 +17,8 @@ const SAME_START_MS = 30_000;
 /** Maximum number of services that a sentence names in full. */
 const MAX_NAMED = 5;
 
+const NOT_OBSERVED = "No outage was seen, but a part of this time was not observed.";
+
 /** Joins the parts that concern several services into one incident each, and words them. Those going on are first, then the latest. */
 export function describeAll(stored: readonly StoredIncident[], nowMs: number): Incident[] {
   const groups: StoredIncident[][] = [];
@@ -31,7 +33,7 @@ export function describeAll(stored: readonly StoredIncident[], nowMs: number): I
     if (belongs) group.push(part);
     else latest.set(key, groups[groups.push([part]) - 1]);
   }
-  return groups.reverse().map((parts) => describe(parts, nowMs))
+  return groups.reverse().map((parts) => describe(parts, { stored, nowMs }))
     .sort((a, b) => Number(a.endedAtMs > 0n) - Number(b.endedAtMs > 0n));
 }
 
@@ -42,7 +44,13 @@ function causeOf(part: StoredIncident): string {
   return isAboutNode(part) || part.kind === "failed-update" ? common : topicOf(part);
 }
 
-function describe(unordered: readonly StoredIncident[], nowMs: number): Incident {
+/** All incidents that are described together, and the present time in milliseconds since the epoch. */
+interface Context {
+  stored: readonly StoredIncident[];
+  nowMs: number;
+}
+
+function describe(unordered: readonly StoredIncident[], { stored, nowMs }: Context): Incident {
   const parts = unordered.toSorted((a, b) => a.service < b.service ? -1 : 1);
   const [first] = unordered;
   const isOver = parts.every(({ endedAtMs }) => endedAtMs > 0);
@@ -63,7 +71,9 @@ function describe(unordered: readonly StoredIncident[], nowMs: number): Incident
       ? rollbackText(parts[0], isOver)
       : sentences(parts, (part, who) => responseText(part, { who, it: parts.length > 1 ? who : "It" })),
     downtimes: downtimesOf(parts, nowMs),
-    impact: impactText(parts, nowMs),
+    impact: isUpdate && affected.length === 0
+      ? updateImpactText(parts, { stored, nowMs })
+      : impactText(parts, nowMs),
     outageMs: BigInt(Math.round(Math.max(...parts.map((part) => outageOf(part, nowMs))))),
   };
 }
@@ -185,17 +195,26 @@ function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident
     }.`;
 }
 
+/** Returns the impact of a failed update for which no downtime was counted. */
+function updateImpactText(parts: readonly StoredIncident[], { stored, nowMs }: Context): string {
+  const [{ subject, servingRevision, startedAtMs, endedAtMs, isStoppedByClient }] = parts;
+  if (isStoppedByClient) {
+    return "The project was stopped in Docker for the migration. That downtime was not measured.";
+  }
+  if (servingRevision === 0) return "Nothing had served before.";
+  if (parts.some(({ hasGap, isNoticedLate }) => hasGap || isNoticedLate)) return NOT_OBSERVED;
+  const hasOtherOutage = stored.some((other) =>
+    other.subject === subject && outageOf(other, nowMs) > 0 &&
+    other.startedAtMs < (endedAtMs || nowMs) && startedAtMs < (other.endedAtMs || nowMs)
+  );
+  if (hasOtherOutage) return "The update caused no outage, but another incident at the same time did.";
+  return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
+}
+
 function impactText(parts: readonly StoredIncident[], nowMs: number): string {
-  const [{ kind, servingRevision, endedAtMs, visibility }] = parts;
+  const [{ kind, endedAtMs, visibility }] = parts;
   const down = parts.filter((part) => outageOf(part, nowMs) > 0);
-  if (down.length === 0 && kind === "failed-update") {
-    return servingRevision === 0
-      ? "Nothing had served before."
-      : `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
-  }
-  if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) {
-    return "No outage was seen, but a part of this time was not observed.";
-  }
+  if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) return NOT_OBSERVED;
   // A single replica serves until it has been handed over.
   if (down.length === 0 && kind === "node-shutdown") {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;

@@ -36,14 +36,18 @@ export class Witness {
 
   sees(
     atSeconds: number,
-    services: Record<string, ObservedReplica[]>,
+    services: Record<string, ObservedReplica[] | "stopped">,
     rollout?: Partial<ObservedRollout>,
   ): this {
     const changed = this.#tracker.observe({
       subject: "shop",
       name: "shop",
       applicationIds: this.applicationIds,
-      services: Object.entries(services).map(([name, replicas]) => ({ name, replicas, others: [] })),
+      services: Object.entries(services).map(([name, replicas]) =>
+        replicas === "stopped"
+          ? { name, replicas: [], others: [], isStopped: true }
+          : { name, replicas, others: [] }
+      ),
       rollout: {
         revision: 1,
         servingRevision: 1,

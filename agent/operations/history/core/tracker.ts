@@ -36,6 +36,8 @@ interface SubjectMemory {
   replicas: Map<string, Memory>;
   /** Revision and phase of its rollout. */
   rollout: string;
+  /** When each stopped service began to stop, by its name; milliseconds since the epoch. */
+  stoppedMs: Map<string, number>;
   /** While an update is rolling: the incidents that it becomes if it fails. */
   update?: StoredIncident[];
 }
@@ -63,13 +65,22 @@ export class IncidentTracker {
   clockStepped(stepMs: number): void {
     for (const memory of this.#subjects.values()) {
       memory.update &&= memory.update.map((each) => shifted(each, stepMs));
+      for (const [name, atMs] of memory.stoppedMs) memory.stoppedMs.set(name, atMs + stepMs);
     }
   }
 
   #observe(observation: Observation, moment: Moment): StoredIncident[] {
     const { subject, services, rollout } = observation;
     const before = this.#subjects.get(subject);
-    const memory: SubjectMemory = { replicas: new Map(), rollout: `${rollout?.revision} ${rollout?.phase}` };
+    const memory: SubjectMemory = {
+      replicas: new Map(),
+      rollout: `${rollout?.revision} ${rollout?.phase}`,
+      stoppedMs: new Map(
+        services.filter(isStoppedOrStopping).map((
+          { name },
+        ) => [name, before?.stoppedMs.get(name) ?? moment.nowMs]),
+      ),
+    };
     const faults = new Map<string, Fault>();
     const open = new Map(
       moment.incidents.filter(({ endedAtMs }) => endedAtMs === 0).map((each) => [topicOf(each), each]),
@@ -83,7 +94,7 @@ export class IncidentTracker {
     }
     const advanced = (incident: StoredIncident) => advance(incident, { observation, faults, ...moment });
     const isPending = rollout !== undefined && before?.update?.[0].revision === rollout.revision;
-    const update = () => isPending && before?.update || beginUpdate(observation, moment);
+    const update = () => isPending && before?.update || beginUpdate(observation, { ...moment, before });
     if (rollout?.phase === "rolling") memory.update = update().map(advanced);
     // A node that has not seen the failure happen, like a new one, gets its incident from others.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
@@ -101,6 +112,11 @@ export class IncidentTracker {
     else this.#subjects.set(subject, memory);
     return Array.from(open.values(), advanced);
   }
+}
+
+function isStoppedOrStopping({ isStopped, replicas }: ObservedService): boolean {
+  if (replicas.length === 0) return isStopped === true;
+  return replicas.every(({ instance }) => instance?.state.status === "stopping");
 }
 
 /** Returns the faults of the replicas that should serve, and remembers all replicas. */
@@ -167,25 +183,31 @@ function withFault(
 /** Returns the incidents of an update that has not failed yet: one for the update, and one for the outage of each service. */
 function beginUpdate(
   { subject, name, applicationIds, services, rollout }: Observation,
-  { nowMs, visibility }: Moment,
+  { nowMs, visibility, before }: Moment & { before?: SubjectMemory },
 ): StoredIncident[] {
-  const { revision, servingRevision } = rollout!;
+  const { revision, servingRevision, stoppedServices = [], isMigration } = rollout!;
+  const stoppedMs = (service: string) => before?.stoppedMs.get(service) ?? nowMs;
   const update = {
     subject,
     name,
     applicationId: applicationIds?.[0],
     kind: "failed-update",
-    startedAtMs: nowMs,
+    startedAtMs: Math.min(nowMs, ...stoppedServices.map(stoppedMs)),
+    isNoticedLate: before === undefined && servingRevision > 0,
     count: 1,
     visibility,
     revision,
     servingRevision,
   };
   return [
-    create(StoredIncidentSchema, update),
-    ...services.filter(({ replicas }) => replicas.length > 0).map(({ name }) =>
-      create(StoredIncidentSchema, { ...update, service: name })
-    ),
+    create(StoredIncidentSchema, { ...update, isStoppedByClient: isMigration }),
+    ...services.flatMap(({ name: service, replicas, isStopped }) => {
+      if (isStopped && stoppedServices.includes(service)) {
+        const stop = { isStoppedByClient: true, downSinceMs: stoppedMs(service) };
+        return create(StoredIncidentSchema, { ...update, ...stop, service });
+      }
+      return replicas.length > 0 ? create(StoredIncidentSchema, { ...update, service }) : [];
+    }),
   ];
 }
 
@@ -237,15 +259,17 @@ function isLeftToOwnIncident(
 /** Begins or ends the outage of an incident's service. */
 function withOutage(
   incident: StoredIncident,
-  { service, faults, nowMs }: Findings & { service?: ObservedService },
+  { observation, service, faults, nowMs }: Findings & { service?: ObservedService },
 ): StoredIncident {
   const { replicas = [], others = [] } = service ?? {};
   const { kind, startedAtMs, outageMs, downSinceMs } = incident;
   const causes = replicas.flatMap(({ id }) => faults.get(id) ?? []);
-  const isExplained = causes.length === replicas.length;
-  const isDown = replicas.length > 0 && ![...replicas, ...others].some(({ isAvailable }) => isAvailable) &&
+  const isExplained = replicas.length > 0 && causes.length === replicas.length;
+  const isWanted = replicas.length > 0 || awaitsStart(incident, observation);
+  const isDown = isWanted && ![...replicas, ...others].some(({ isAvailable }) => isAvailable) &&
     !(kind === "failed-update" && isExplained);
-  const hasHealthCheck = incident.hasHealthCheck || replicas.some(({ instance }) => instance?.state.health);
+  const hasHealthCheck = incident.hasHealthCheck ||
+    [...replicas, ...others].some(({ instance }) => instance?.state.health);
   if (isDown === downSinceMs > 0) return { ...incident, hasHealthCheck };
   if (!isDown) {
     return {
@@ -263,6 +287,15 @@ function withOutage(
   return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
 }
 
+/** Reports whether the service of an incident is still stopped for an update. That ends with the next rollout that succeeds. */
+function awaitsStart(
+  { isStoppedByClient, service }: StoredIncident,
+  { services, rollout }: Observation,
+): boolean {
+  return isStoppedByClient && rollout?.phase !== "done" &&
+    services.some(({ name, isStopped }) => name === service && isStopped);
+}
+
 /** Takes the time out of an outage in which only the agent was away. */
 function withoutUnattendedTime(
   incident: StoredIncident,
@@ -278,13 +311,16 @@ function withoutUnattendedTime(
 /** A failed update lasts until the revision before it is complete again, or a later one serves. */
 function advanceUpdate(
   incident: StoredIncident,
-  { observation: { rollout, services }, faults, nowMs }: Findings,
+  { observation, faults, nowMs }: Findings,
 ): StoredIncident {
+  const { rollout, services } = observation;
   const isLatest = rollout?.revision === incident.revision;
   // A replica with a fault has an incident of its own.
   const isRestoring = isLatest && (rollout.phase === "rolling" || rollout.isRollingBack ||
     services.some(({ replicas }) => replicas.some(({ id, isAvailable }) => !isAvailable && !faults.has(id))));
-  if (isRestoring || incident.downSinceMs > 0) return { ...incident, outcome: "pending" };
+  if (isRestoring || incident.downSinceMs > 0 || awaitsStart(incident, observation)) {
+    return { ...incident, outcome: "pending" };
+  }
   const outcome = isLatest ? "recovered" : rollout === undefined ? "removed" : "replaced";
   return ended(incident, { outcome, outcomeDetail: "", endedAtMs: nowMs });
 }

@@ -180,6 +180,36 @@ Deno.test("an update is an incident only if it fails, with the outage since its 
   ]);
 });
 
+Deno.test("a stop for the copies of an update is an outage, unlike a stop by an operator", () => {
+  const history = (stoppedServices: string[]) => {
+    const update = { revision: 2, stoppedServices };
+    return well().sees(5, { web: [replica({ status: "stopping" })] }).sees(7, { web: "stopped" })
+      .sees(10, { web: "stopped" }, { ...update, phase: "rolling" })
+      .sees(40, { web: "stopped" }, { ...update, phase: "failed", problem: "it crashed" })
+      .sees(42, { web: "stopped" }, { revision: 3, phase: "rolling" })
+      .sees(45, { web: [replica({ id: "w2" })] }, { revision: 3, servingRevision: 3 });
+  };
+  assert.match(told(history(["web"]))[0], /^5-45 .* rolled back to revision 1. web: down for about 40 s.$/);
+  assert.match(told(history([]))[0], /^10-40 .* There was no outage.$/);
+});
+
+Deno.test("a failed update claims no outage only if none can have happened", () => {
+  const rolling = { revision: 2, phase: "rolling" };
+  const failed = { revision: 2, phase: "failed", problem: "it crashed" };
+  const web = [replica()];
+  const unobserved = well().sees(10, { web }, rolling).restarts().sees(50, { web }, rolling);
+  assert.match(told(unobserved.sees(60, { web }, failed))[0], /a part of this time was not observed.$/);
+  const crashing = well().sees(10, { web }, rolling).sees(12, { web: [crashed(1)] }, rolling)
+    .sees(20, { web: [replica({ crashes: 1, restarts: 1 })] }, failed);
+  assert.match(told(crashing).join(), /The update caused no outage, but another incident/);
+  const first = { revision: 1, servingRevision: 0, isMigration: true };
+  const migration = new Witness().sees(10, {}, { ...rolling, ...first }).sees(20, {}, {
+    ...failed,
+    ...first,
+  });
+  assert.match(told(migration)[0], /was stopped in Docker for the migration/);
+});
+
 Deno.test("without a health check, an outage leaves out the start of the program", () => {
   const witness = well().sees(108, { web: [replica({ absence: down, health: "" })] }).sees(110, {
     web: [replica({ node: "n2", health: "" })],

@@ -7,7 +7,7 @@ export const ORIGIN_FIELDS: FieldRules = [
   rules(origin.MountSourcesSchema, {
     ...all("nested", "localMounts copies choices"),
     copyId: "free",
-    ...all("refused", "declared abandonsMove"),
+    ...all("refused", "declared abandonsMove stoppedServices"),
   }),
   rules(origin.VolumeOriginSchema, {
     volume: ({ volume }, scope) => scope.requireResource("volume", volume),

@@ -12,6 +12,7 @@ import { CommandError, exitCode } from "../../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
+import type { Attempt } from "../planned.ts";
 import { followRollout } from "../rollout.ts";
 import type { CoverPlan } from "./cover_plan.ts";
 import { knownFolders } from "./known_folders.ts";
@@ -37,7 +38,10 @@ export async function consentToCover(covering: Covering): Promise<void> {
 }
 
 /** Stops the services that have the originals, for the last pass of the copy. Throws {@linkcode CommandError}. */
-export async function stopUsers(covering: Covering, { signal }: Interrupt): Promise<void> {
+export async function stopUsers(
+  covering: Covering & Pick<Attempt, "request">,
+  { signal }: Interrupt,
+): Promise<void> {
   const { cover, project: { application: { name: application } }, journal, api, action, io } = covering;
   if (cover.stoppedServices.length === 0) return;
   const present = (await findApplication(api, application, signal))?.services ?? [];
@@ -46,6 +50,7 @@ export async function stopUsers(covering: Covering, { signal }: Interrupt): Prom
   const running = users.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
   const stopped = { application, services: running, isSettled: false };
   await journal.add("stoppedServices", stopped);
+  covering.request.application!.sources!.stoppedServices = running;
   const services = users.map(({ name }) => name);
   const code = await followRollout({
     api,
