@@ -49,5 +49,28 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
       assert.match((await site.ok("volume", "export", files)).out, /photo/);
       for (const each of kept) await site.ok("volume", "remove", each);
     });
+
+    await step(`with a ${kind} folder, after the last record was not stored`, async () => {
+      await using site = new Site(cluster, MOUNT_KINDS["a volume from Docker"]);
+      const move = ["up", "--from-docker", "--yes", ...flags];
+      site.define({ volumes: ["data:/data", "./files:/files"] });
+      write(`${site.cwd}/files/photo`, "before");
+      const { records } = n1.running;
+      const put = records.put.bind(records);
+      {
+        using _restore = { [Symbol.dispose]: () => void (records.put = put) };
+        records.put = (key, ...rest) =>
+          key === `app/${site.name}` ? Promise.reject(new Error("the agent has died")) : put(key, ...rest);
+        assert.equal((await site.run(...move)).code, 1);
+      }
+
+      write(`${site.dir}/docker/rows`, site.marker = "written by Docker afterwards");
+      write(`${site.cwd}/files/photo`, site.marker);
+      const second = await site.run(...move);
+      assert.equal(second.code, 0, second.err);
+      const copy = n1.running.volumeRecords.holders().find(({ name }) => name.startsWith(`${site.name}.`))!;
+      const photo = `${n1.dataDir}/volumes/${copy.name}/data/${kind === "covered" ? "files/" : ""}photo`;
+      assert.equal(Deno.readTextFileSync(photo), site.marker);
+    });
   }
 });

@@ -9,6 +9,8 @@ import type { PeerNetwork } from "../peer/mod.ts";
 
 /** Lease duration of a lock, milliseconds. The holder renews the lease; if the holder's node fails, the lock expires. */
 export const LEASE_MS = 15_000;
+/** A wait that outlasts a lock which an agent held when it died, in milliseconds. */
+export const EXPIRY_WAIT_MS = LEASE_MS + 2_000;
 const RENEW_MS = 5_000;
 /** Timeout of a request to an arbiter, milliseconds. After a timeout, the next arbiter is tried. */
 const ARBITER_MS = 2_000;

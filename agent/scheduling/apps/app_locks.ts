@@ -1,11 +1,8 @@
-import { type Lock, type Locks, takeWithin } from "../../cluster/state/locks.ts";
+import { EXPIRY_WAIT_MS, type Lock, type Locks, takeWithin } from "../../cluster/state/locks.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
-
-/** Maximum wait for a concurrent change of the same application, milliseconds. */
-const WAIT_MS = 10_000;
 
 export interface AppLocksOptions {
   store: Pick<AppStore, "keysOf" | "missingOf">;
@@ -23,7 +20,7 @@ export class AppLocks {
 
   /**
    * Locks an application, and fetches the records that its previous change wrote on another node. If another client is changing
-   * the application, waits up to {@linkcode WAIT_MS}. After this timeout, throws `unavailable` with the message "Cannot <action>:
+   * the application, waits up to {@linkcode EXPIRY_WAIT_MS}. After this timeout, throws `unavailable` with the message "Cannot <action>:
    * …".
    */
   async take(
@@ -32,7 +29,7 @@ export class AppLocks {
   ): Promise<Lock> {
     const { store, locks, recordSync } = this.#options;
     const take = () => locks.take(`app/${name}`, by ?? "another client");
-    const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
+    const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
     if (lock.kind === "held") {
       throw refusal(action, "unavailable", `${lock.holder} is changing it at the same time`);
     }

@@ -11,7 +11,7 @@ import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { compete, hasWebPort, hostPortsText, parseHostPorts, tcpPort } from "../../spec/ports.ts";
-import type { Lock, Locks } from "../../cluster/state/locks.ts";
+import { EXPIRY_WAIT_MS, type Lock, type Locks } from "../../cluster/state/locks.ts";
 
 /** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
 const SAME_REQUEST_MS = 15 * 60_000;
@@ -121,7 +121,9 @@ export class Uniqueness {
         // The wait starts again for each holder, because a spawn that will be refused also holds the lock for a moment.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
-        if (rival.waitedMs > SAME_NAME_MS && !core.isStopped(rival.id)) throw error;
+        // A lock in the requester's own name is left from an agent that has died, and expires.
+        const patienceMs = rival.id === id ? EXPIRY_WAIT_MS : SAME_NAME_MS;
+        if (rival.waitedMs > patienceMs && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);
         rival.waitedMs += POLL_MS; // without stalls of this process
         continue;

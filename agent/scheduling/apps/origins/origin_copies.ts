@@ -9,7 +9,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
-import { type Locks, takeWithin } from "../../../cluster/state/locks.ts";
+import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../../cluster/state/locks.ts";
 import type { OnBehalf } from "../../../rpc/principal.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import type { WorkloadCalls } from "../app_controller.ts";
@@ -19,9 +19,6 @@ import type { AppStore } from "../app_store.ts";
 import { checkAppName, refusal } from "../check_application.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
-
-/** Maximum wait for the end of another deployment that copies data of the same application, milliseconds. */
-const WAIT_MS = 5_000;
 
 export interface OriginCopiesOptions extends AppFoldersOptions {
   nodeId: string;
@@ -55,7 +52,7 @@ export class OriginCopies {
     const { action, sources } = this.#accept(request);
     const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
-    const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
+    const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
     if (lock.kind === "held") {
       throw refusal(action, "unavailable", "another deployment is copying its data; wait for its end");
     }
