@@ -1,6 +1,7 @@
 import { posix } from "node:path";
 import { ignoreMissing, writeAtomically } from "./lib/files.ts";
 import { isWithin } from "./volumes/names.ts";
+import { fileIdOf, type WritablePath, WriteHistory } from "./write_history.ts";
 
 /** What a container can share with its node, besides paths and devices. */
 export const HOST_PRIVILEGES = ["host-network", "host-pid", "privileged"] as const;
@@ -26,7 +27,7 @@ export const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";
-/** Matches an entry that allows nothing: a folder from which root deploys. With `written-`, services could change what root reads there. */
+/** Matches an entry that allows nothing: a folder from which root deploys. Release 0.4.0 added `written-` if services could change what root reads there. */
 const PROJECT = /^(?:written-)?project:(\/.*)$/;
 
 /**
@@ -36,9 +37,11 @@ const PROJECT = /^(?:written-)?project:(\/.*)$/;
 export class Allowlist {
   readonly #file: string;
   readonly #flags: readonly string[];
+  readonly #history: WriteHistory;
 
   constructor({ dataDir, allowedMounts = [], allowedDevices = [] }: AllowlistOptions) {
     this.#file = `${dataDir}/${ALLOWLIST_FILE}`;
+    this.#history = new WriteHistory(dataDir);
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 
@@ -77,9 +80,15 @@ export class Allowlist {
     return pathsFor(application, Object.values(this.list()).flat());
   }
 
+  /** Returns the paths that the entries let any workload write. {@linkcode WriteHistory} has those of removed entries. */
+  writablePaths(): WritablePath[] {
+    return writableBy(Object.values(this.list()).flat());
+  }
+
   /** Records the agent's flags for {@linkcode list}. Writes only after a change, so that an agent can start on a full disk. */
   async recordFlags(): Promise<void> {
     if (this.list().flags.join("\n") === this.#flags.join("\n")) return;
+    await this.#history.add(writableBy(this.list().flags));
     await writeLines(`${this.#file}-by-flags`, this.#flags);
   }
 
@@ -97,7 +106,11 @@ export class Allowlist {
     using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
     await lock.lock(true);
     const subjects = new Set(removed.map(subjectOf));
-    const kept = readLines(this.#file).filter((entry) => !subjects.has(subjectOf(entry)));
+    const { kept = [], gone = [] } = Object.groupBy(
+      readLines(this.#file),
+      (entry) => subjects.has(subjectOf(entry)) ? "gone" : "kept",
+    );
+    await this.#history.add(writableBy(gone).map((each) => ({ ...each, fileId: fileIdOf(each.path) })));
     await writeLines(this.#file, [...new Set([...kept, ...added])].sort());
   }
 
@@ -146,8 +159,8 @@ export function pathEntry({ path, access }: AllowedPath): string {
 }
 
 /** Returns the entry that marks a folder as a project. */
-export function projectEntry(folder: string, { isWritten }: { isWritten: boolean }): string {
-  return `${isWritten ? "written-" : ""}project:${folder}`;
+export function projectEntry(folder: string): string {
+  return `project:${folder}`;
 }
 
 /** Returns the folder of a {@linkcode projectEntry}; undefined for other entries. */
@@ -169,7 +182,7 @@ export function deviceEntry(name: string): string {
 /** Returns an entry without the access to its path. */
 export function subjectOf(entry: string): string {
   const project = projectOf(entry);
-  if (project !== undefined) return projectEntry(project, { isWritten: false });
+  if (project !== undefined) return projectEntry(project);
   const { application, what } = splitEntry(entry);
   return entryFor(application, allowedPath(what)?.path ?? what);
 }
@@ -194,6 +207,22 @@ function pathsFor(user: string | undefined, entries: readonly string[]): Allowed
   return valid.map(splitEntry).flatMap(({ application = user, what }) => {
     const path = allowedPath(what);
     return path === undefined ? [] : { ...path, isForeign: application !== user };
+  });
+}
+
+function writableBy(entries: readonly string[]): WritablePath[] {
+  return entries.flatMap((entry) => {
+    // Services have mounted some part of such a project, but the entry does not say which.
+    if (entry.startsWith("written-")) {
+      return [true, false].map((hasUnknownWriters) => ({
+        path: projectOf(entry)!,
+        fileId: "",
+        hasUnknownWriters,
+      }));
+    }
+    const allowed = allowedPath(splitEntry(entry).what);
+    if (allowed === undefined || allowed.access === "ro") return [];
+    return { path: allowed.path, fileId: "", hasUnknownWriters: false };
   });
 }
 

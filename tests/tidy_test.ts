@@ -15,6 +15,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "agent",
     "proto",
+    "runtime/files/foreign_trees.ts",
     "runtime/image/archive.ts",
     "runtime/mirror/requirements.ts",
     "runtime/network/firewall/mod.ts",
@@ -25,6 +26,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/vm/selection.ts",
     "runtime/volumes/generated_names.ts",
     "runtime/volumes/mount_table.ts",
+    "runtime/writable_paths.ts",
+    "runtime/write_history.ts",
   ],
   "agent": ["gossip", "runtime", "proto"],
   "agent/proxy": [
@@ -193,6 +196,38 @@ Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () 
     /"node:timers|AbortSignal\.timeout/.test(withoutComments(text))
   );
   assert.deepEqual(wrong.map(({ path }) => path), []);
+});
+
+Deno.test("commands read the files of a project only through openPath", () => {
+  const reads =
+    /\b(Deno\.(open|read(Text)?File|copyFile)(Sync)?|readFileSync|createReadStream|io\.readTextFile)\b|node:fs\/promises/;
+  const readers = code.filter(({ path, text }) =>
+    /^cli\/(compose\/|commands\/(apps\/|lifecycle\/|project\.ts))/.test(path) &&
+    reads.test(withoutComments(text))
+  );
+  assert.deepEqual(readers.map(({ path }) => path).sort(), [
+    // These read the user's own state, the data directory, or files of the system and of Docker.
+    "cli/commands/apps/consent/state.ts",
+    "cli/commands/apps/consent/writers.ts",
+    "cli/commands/apps/docker/engine.ts",
+    "cli/commands/apps/docker/left_mounts.ts",
+    "cli/commands/apps/docker/survey.ts",
+    "cli/commands/apps/journal/files.ts",
+    "cli/commands/apps/mounts/root.ts",
+    "cli/commands/apps/notes.ts",
+    "cli/compose/project_path.ts",
+  ]);
+});
+
+Deno.test("only grantConsent stores consent, and each command that reviews it calls that", () => {
+  const having = (pattern: RegExp) =>
+    code.filter(({ path, text }) => path.startsWith("cli/") && pattern.test(withoutComments(text)))
+      .map(({ path }) => path).sort();
+  const storing = having(/kind: "consent"|\/consent\/\$/);
+  assert.deepEqual(storing, ["cli/commands/apps/consent/mod.ts", "cli/commands/apps/consent/state.ts"]);
+  assert.ok(!having(/\bwrite\w*\(/).includes("cli/commands/apps/consent/state.ts"));
+  const granting = having(/\bgrantConsent\(/);
+  assert.deepEqual(having(/await reviewConsent\(/).filter((path) => !granting.includes(path)), []);
 });
 
 Deno.test("forbidden imports are detected", () => {

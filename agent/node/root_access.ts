@@ -15,7 +15,7 @@ import { CoverConsent } from "../../runtime/covers/consent.ts";
 import { leadsTo, mountsOfCover } from "../../runtime/covers/layers.ts";
 import { deleteOldDirectory, findOldDirectories } from "../../runtime/covers/old_directories.ts";
 import { CoverTransitions, type Remains } from "../../runtime/covers/transitions.ts";
-import { type Cover, CoverStore, type VolumeAtPath } from "../../runtime/covers/cover_store.ts";
+import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "../../runtime/covers/cover_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedFolder, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
@@ -23,6 +23,7 @@ import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
+import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { CoverMounts } from "../../runtime/covers/mod.ts";
 
 export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
@@ -111,24 +112,24 @@ export class RootAccess {
     return entry === undefined ? undefined : { path: subjectOf(entry), isFlag: flags.includes(entry) };
   }
 
-  /** Returns the paths to which other applications may write. */
-  pathsWrittenByOthers(): string[] {
-    return this.#paths().filter(({ isForeign, access }) => isForeign && access !== "ro").map(({ path }) =>
-      path
-    );
+  /** Keeps a project's folder from being allowed to all workloads. */
+  async addProject(folder: string): Promise<void> {
+    const entry = parseAllowance(projectEntry(folder));
+    if (!this.#allowlist.list().stored.map(subjectOf).includes(entry)) await this.#allowlist.add([entry]);
   }
 
-  /** Keeps a project's folder from being allowed to all workloads. `isWritten` stays once it is set. */
-  async addProject(folder: string, { isWritten }: { isWritten: boolean }): Promise<void> {
-    const entry = parseAllowance(
-      projectEntry(folder, { isWritten: isWritten || this.isWrittenProject(folder) }),
-    );
-    if (!this.#allowlist.list().stored.includes(entry)) await this.#allowlist.add([entry]);
-  }
-
-  /** Reports whether services could ever change what root deploys from a folder. */
-  isWrittenProject(folder: string): boolean {
-    return this.#allowlist.list().stored.includes(projectEntry(folder, { isWritten: true }));
+  /**
+   * Adds paths that services mount for writing to the {@linkcode WriteHistory}, which then recognizes them after a renaming too. Ignores
+   * paths that this node does not provide.
+   */
+  async recordWritable(paths: readonly string[]): Promise<void> {
+    const provided = [
+      ...this.writablePaths().map(({ path }) => path),
+      ...(await this.#covers.list()).map(locationOf),
+    ];
+    const entries = paths.filter((path) => provided.some((each) => isWithin(path, each)))
+      .map((path) => ({ path, fileId: fileIdOf(path), hasUnknownWriters: false }));
+    await new WriteHistory(this.dataDir).add(entries);
   }
 
   /** Returns the application's covered folders on this node, also those that wait for a deployment. */
@@ -186,8 +187,13 @@ export class RootAccess {
   }
 
   /** Opens the copy that makes a plain folder or file of a volume. */
-  plainCopy(destination: Destination): Promise<PlainCopy> {
-    return PlainCopy.open(destination, this.#covers);
+  async plainCopy(destination: Destination): Promise<PlainCopy> {
+    await new WriteHistory(this.dataDir).add([{
+      path: destination.path,
+      fileId: "",
+      hasUnknownWriters: true,
+    }]);
+    return await PlainCopy.open(destination, this.#covers);
   }
 
   /** See {@linkcode findOldDirectories}. */

@@ -158,7 +158,7 @@ async function requireOwn(
   { io, isReadOnly }: Lookup,
 ): Promise<void> {
   if (isReadOnly || folder === undefined) return;
-  const { isOwnApplication } = await import("./apps/consent.ts");
+  const { isOwnApplication } = await import("./apps/consent/review.ts");
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
     `the files of this folder name the application "${name}", which you have not deployed from here; ` +

@@ -1,7 +1,6 @@
 import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import type { ReadService } from "./dependencies.ts";
-import { MAX_FILE_BYTES } from "./limits.ts";
-import { readText, statOf } from "./local_files.ts";
+import { readDockerfiles } from "./build.ts";
 import type { Reaches } from "./reaches.ts";
 import type { ImageBuild } from "./types.ts";
 import { entryOf, textOf } from "./value.ts";
@@ -29,11 +28,10 @@ export function withBaseTags(
   return tagged.toSorted((a, b) => Number(builds.includes(a)) - Number(builds.includes(b)));
 }
 
-function basesOf({ arguments: words, dockerfile }: ImageBuild): string[] {
+function basesOf(build: ImageBuild): string[] {
+  const words = build.arguments;
   const valuesOf = (flag: string) => words.filter((_, index) => words[index - 1] === flag);
-  const [path = `${words.at(-1)}/Dockerfile`] = valuesOf("--file");
-  const text = dockerfile ??
-    (statOf(path)?.isFile ? readText(path, { shown: path, maxBytes: MAX_FILE_BYTES }) : "");
+  const text = readDockerfiles(build).join("\n");
   return [
     ...Array.from(text.matchAll(BASE), ([, name]) => name),
     ...valuesOf("--build-arg").flatMap((entry) => entry.split("=").slice(1)),

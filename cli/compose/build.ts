@@ -1,9 +1,11 @@
-import { resolve } from "node:path";
+import { basename, dirname, resolve } from "node:path";
 import { isOwnVariable } from "../options/settings.ts";
 import { printable } from "../output/mod.ts";
-import { isLink } from "./local_files.ts";
+import { MAX_FILE_BYTES } from "./limits.ts";
+import { isLink, statOf } from "./local_files.ts";
+import { openPath, type ResolvedPath } from "./project_path.ts";
 import type { Project } from "./service/service_draft.ts";
-import type { ImageBuild } from "./types.ts";
+import type { BuildInput, ImageBuild } from "./types.ts";
 import {
   booleanOf,
   entriesOf,
@@ -19,10 +21,15 @@ import {
 import { realPath } from "./reaches.ts";
 
 /** Converts one key of a `build` section to command-line flags of the image builder. */
-type ReadArguments = (value: Value, project: Project) => string[];
+type ReadArguments = (value: Value, project: Building) => string[];
 
-/** Files of a context that builders read by themselves, and that may be links to others. */
-const IMPLIED_FILES = ["Dockerfile", "dockerfile", "Containerfile", ".dockerignore", ".containerignore"];
+/** A project, and the inputs of one of its builds that were found so far. */
+type Building = Project & { inputs: BuildInput[] };
+
+/** Names under which builders look for the Dockerfile of a context. */
+const DEFAULT_DOCKERFILES = ["Dockerfile", "dockerfile", "Containerfile"];
+/** Names of the files that exclude paths from a context. They are also the endings of such files for one Dockerfile. */
+const IGNORE_FILES = [".dockerignore", ".containerignore"];
 /** Matches a context that is an image, like those after FROM. */
 const IMAGE_CONTEXT = /^docker-image:\/\/(?!.*\.\.)[\w./:@-]+$/;
 /** Matches a build cache that is an image in a registry. */
@@ -45,6 +52,9 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
     [...entriesOf(value)].flatMap(([name, entry]) => {
       if (name.includes("=")) throw invalid(entry, "the name of a context cannot contain =");
       const context = IMAGE_CONTEXT.test(textOf(entry)) ? textOf(entry) : contextOf(entry, project);
+      if (!isUrl(context)) {
+        addInput(project, { role: "context", argument: `${name}=${context}`, text: context });
+      }
       return ["--build-context", `${name}=${context}`];
     }),
   target: (value) => ["--target", textOf(value)],
@@ -73,8 +83,9 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
 /** Converts the `build` section of a service to the arguments of the image builder. */
 export function buildOf(
   value: Value,
-  { image, project }: { image: string; project: Project },
+  { image, project: whole }: { image: string; project: Project },
 ): ImageBuild {
+  const project: Building = { ...whole, inputs: [] };
   const given: string[] = [];
   for (const [key, entry] of entriesOf(value)) {
     if (
@@ -93,43 +104,90 @@ export function buildOf(
     throw invalid(inline, "dockerfile and dockerfile_inline cannot be used together");
   }
   if (file !== undefined) given.push("--file", dockerfileOf(file, { folder, project }));
-  for (const name of isUrl(folder) ? [] : IMPLIED_FILES) addIfLink(resolve(folder, name), { value, project });
+  if (!isUrl(folder)) {
+    addInput(project, { role: "context", argument: folder });
+    const inContext = (name: string) => findImplied(resolve(folder, name), { value, project });
+    IGNORE_FILES.forEach(inContext);
+    const found = DEFAULT_DOCKERFILES.flatMap(inContext);
+    for (const resolved of file === undefined && inline === undefined ? found : []) {
+      project.inputs.push({ role: "default-dockerfile", resolved });
+      addIgnoreFiles(resolved.path, { value, project });
+    }
+  }
   if (inline !== undefined) given.push("--file", "-");
   return {
     image,
     arguments: [...given, "--tag", image, folder],
+    inputs: project.inputs,
     ...(inline !== undefined && { dockerfile: textOf(inline) }),
   };
 }
 
+/** Returns the texts of the Dockerfiles that a builder may use, as far as they can be read. The builder reports one that it lacks. */
+export function readDockerfiles({ dockerfile, inputs = [] }: ImageBuild): string[] {
+  if (dockerfile !== undefined) return [dockerfile];
+  return inputs.filter(({ role }) => role === "dockerfile" || role === "default-dockerfile")
+    .flatMap(({ resolved }) => {
+      try {
+        using file = openPath(resolved);
+        return file.stat.isFile ? new TextDecoder().decode(file.read(MAX_FILE_BYTES)) : [];
+      } catch {
+        return [];
+      }
+    });
+}
+
 /** Returns the reader of a flag that lets the builder use more than the project. `except` matches the values that do not. */
 function reaching(flag: string, { except }: { except?: RegExp } = {}): ReadArguments {
-  return (value, { reaches }) =>
+  return (value, { reaches, inputs }) =>
     textsOf(value).flatMap((text) => {
       if (!except?.test(text)) reaches.add("build", `${flag} ${text}`, value.path);
       // The builder looks for keys and local caches from the working directory.
       for (const [, path] of text.matchAll(flag === "--ssh" ? /[=,]([^,]+)/g : /\b(?:src|dest)=([^,"]+)/gi)) {
-        if (realPath(resolve(path)) !== resolve(path)) reaches.file(resolve(path), value.path);
+        const absolute = resolve(path);
+        const resolved = realPath(absolute) === absolute
+          ? { path: absolute, realPath: absolute, links: [] }
+          : reaches.source(reaches.file(absolute, value.path));
+        inputs.push({ role: "direct", resolved });
       }
       return [flag, text];
     });
 }
 
 /** Returns the value of the builder's `--file` flag. `folder` is the path or the URL of the context. */
-function dockerfileOf(value: Value, { folder, project }: { folder: string; project: Project }): string {
+function dockerfileOf(value: Value, { folder, project }: { folder: string; project: Building }): string {
   const path = isUrl(folder)
     ? textOf(value)
     : project.reaches.file(resolve(folder, textOf(value)), value.path);
   // Beside a URL, the path can be one of this machine. Podman passes *.in through the C preprocessor, which includes any file.
   if (isUrl(folder) || path.endsWith(".in")) project.reaches.add("build", `--file ${path}`, value.path);
-  for (const ending of isUrl(folder) ? [] : [".dockerignore", ".containerignore"]) {
-    addIfLink(path + ending, { value, project });
-  }
+  if (isUrl(folder)) return path;
+  addInput(project, { role: "dockerfile", argument: path });
+  addIgnoreFiles(path, { value, project });
   return path;
 }
 
-function addIfLink(path: string, { value, project }: { value: Value; project: Project }): void {
-  if (isLink(path)) project.reaches.file(path, value.path);
+/** Adds an input whose path `Reaches.file` has checked. */
+function addInput({ inputs, reaches }: Building, input: Omit<BuildInput, "resolved">): void {
+  inputs.push({ ...input, resolved: reaches.source(input.text ?? input.argument!) });
+}
+
+function addIgnoreFiles(dockerfile: string, { value, project }: { value: Value; project: Building }): void {
+  for (
+    const resolved of IGNORE_FILES.flatMap((ending) => findImplied(dockerfile + ending, { value, project }))
+  ) {
+    project.inputs.push({ role: "ignore-file", resolved });
+  }
+}
+
+/** Returns a file that builders read by themselves, and that needs consent only if it is a symbolic link; none if it is missing. */
+function findImplied(path: string, { value, project }: { value: Value; project: Project }): ResolvedPath[] {
+  const { reaches } = project;
+  // A context is not resolved a second time.
+  const parent = reaches.sourcePaths.get(dirname(path))?.realPath ?? realPath(dirname(path));
+  const unlinked = { path, realPath: resolve(parent, basename(path)), links: [] };
+  const resolved = isLink(unlinked.realPath) ? reaches.source(reaches.file(path, value.path)) : unlinked;
+  return statOf(resolved.realPath)?.isFile ? [resolved] : [];
 }
 
 function withoutEffect(value: Value, { notes }: Pick<Project, "notes">): string[] {
@@ -138,7 +196,8 @@ function withoutEffect(value: Value, { notes }: Pick<Project, "notes">): string[
 }
 
 /** Returns the value of the builder's `--secret` flag for a build secret, such as `id=token,env=TOKEN`. */
-function secretOf(item: Value, { model, variables, reaches }: Project): string {
+function secretOf(item: Value, project: Building): string {
+  const { model, variables, reaches } = project;
   const isLong = item.kind === "mapping";
   const name = textOf(isLong ? requiredEntry(item, "source") : item);
   const target = isLong ? entryOf(item, "target") : undefined;
@@ -153,7 +212,10 @@ function secretOf(item: Value, { model, variables, reaches }: Project): string {
     return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
   }
   const file = requiredEntry(definition, "file");
-  return `id=${id},src=${fieldOf(file, reaches.file(resolve(file.source.folder, textOf(file)), file.path))}`;
+  const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
+  const argument = `id=${id},src=${fieldOf(file, path)}`;
+  addInput(project, { role: "secret", argument, text: path });
+  return argument;
 }
 
 /** Returns a text for one field of a flag with comma-separated fields. Throws if the builder could read it differently. */

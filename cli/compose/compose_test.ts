@@ -319,7 +319,7 @@ services:
   });
   const file = `${folder}/src/prod.Dockerfile`;
   const [web, job] = ["hypercore.internal/shop/web", "hypercore.internal/shop/job"];
-  assert.deepEqual(builds, [
+  assert.deepEqual(builds.map(({ inputs: _, ...build }) => build), [
     {
       image: web,
       arguments: [

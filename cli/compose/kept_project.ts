@@ -51,9 +51,10 @@ export function keptProject(input: ComposeInput, parts: Parts): Project {
 
 function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): void {
   let bytes = 0;
-  for (const [absolute, { data, access }] of [...files].sort((a, b) => a[1].data.length - b[1].data.length)) {
+  for (
+    const [absolute, { data, stat, access }] of [...files].sort((a, b) => a[1].data.length - b[1].data.length)
+  ) {
     const path = pathIn(project.folder, absolute);
-    const stat = Deno.statSync(absolute);
     if (!stat.isFile) project.missing.push(`${path}, which was a pipe`);
     else if ((bytes += data.length) > MAX_DATA_BYTES) project.missing.push(`${path}, which is too large`);
     else project.files.push(create(ProjectFileSchema, { path, data, mode: stat.mode! & 0o777, ...access }));

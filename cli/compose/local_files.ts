@@ -1,39 +1,4 @@
-import { Buffer } from "node:buffer";
-import { UsageError } from "../exit.ts";
-import { printable } from "../output/mod.ts";
-
-/** Reads a UTF-8 text file on this machine. `shown` is its path in error messages. Throws {@linkcode UsageError}. */
-export function readText(path: string, { shown, maxBytes }: { shown: string; maxBytes: number }): string {
-  const fail = (reason: string, cause?: unknown) =>
-    new UsageError(`Cannot read "${printable(shown)}": ${reason}`, { cause });
-  let bytes: Uint8Array;
-  try {
-    bytes = readBytes(path, maxBytes);
-  } catch (error) {
-    throw fail(fileProblem(error), error);
-  }
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
-  } catch (error) {
-    throw fail("it is not UTF-8 text", error);
-  }
-}
-
-/** Reads a file or pipe. Throws an Error if it has more than `maxBytes`. */
-export function readBytes(path: string, maxBytes: number): Uint8Array<ArrayBuffer> {
-  using file = Deno.openSync(path);
-  const chunks: Uint8Array<ArrayBuffer>[] = [];
-  let size = 0;
-  while (true) {
-    const chunk = new Uint8Array(65_536);
-    const count = file.readSync(chunk);
-    if (count === null) break;
-    size += count;
-    if (size > maxBytes) throw new Error(`it has more than ${maxBytes} bytes`);
-    chunks.push(chunk.subarray(0, count));
-  }
-  return Buffer.concat(chunks);
-}
+/** Looks at files of this machine without reading them. project_path.ts reads them. */
 
 /** Returns the metadata of a file or folder; undefined if it does not exist. */
 export function statOf(path: string): Deno.FileInfo | undefined {

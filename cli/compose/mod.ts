@@ -134,8 +134,8 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     ownsFolder: reaches.isInProject(reaches.folder),
     reaches: reaches.all,
     ownIfNew,
-    realPaths: reaches.realPaths,
-    readPaths: [...reaches.readPaths],
+    sourcePaths: [...reaches.sourcePaths.values()].filter(({ isStream }) => !isStream),
+    mountedPaths: [],
     covered: reaches.covered,
   };
 }

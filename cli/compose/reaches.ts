@@ -1,9 +1,11 @@
+import { isUtf8 } from "node:buffer";
 import { basename, dirname, join, resolve } from "node:path";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
-import { isLink, readText, statOf } from "./local_files.ts";
+import { fileProblem, isLink, statOf } from "./local_files.ts";
+import { openPath, type ResolvedPath, resolvePath } from "./project_path.ts";
 import type { CoveredFolder, Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
@@ -14,6 +16,7 @@ const STICKY = 0o1000;
 /** A file that was read for an application. It has `access` if services see its owner. */
 export interface ReadFile {
   data: Uint8Array;
+  stat: Deno.FileInfo;
   access?: FileAccess;
 }
 
@@ -24,12 +27,10 @@ export class Reaches {
   readonly #isProject: boolean;
   /** Real path of the project's folder. */
   readonly folder: string;
-  /** Real paths of all arguments of {@linkcode file} and {@linkcode mounted}, also of those in the project. */
-  readonly realPaths = new Map<string, string>();
   /** The files that were read, except mounted ones, by their absolute paths. */
   readonly readFiles = new Map<string, ReadFile>();
-  /** The files and folders whose content decides what is deployed. */
-  readonly readPaths = new Set<string>();
+  /** The files and folders whose content decides what is deployed, by their absolute paths. Each is resolved only once. */
+  readonly sourcePaths = new Map<string, ResolvedPath>();
   readonly covered: readonly CoveredFolder[];
 
   /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
@@ -58,41 +59,57 @@ export class Reaches {
   }
 
   /**
-   * Adds a file or folder of this machine if its absolute `path` leads outside the project, also by symbolic links. Returns the path.
-   * Throws {@linkcode UsageError} for the environment of a process.
+   * Resolves the absolute path of a file or folder whose content, or absence, decides what is deployed. Throws {@linkcode UsageError}
+   * like {@linkcode resolvePath}.
    */
-  file(path: string, user: string): string {
-    this.readPaths.add(path);
-    this.mounted(path, user);
-    return path;
+  source(path: string): ResolvedPath {
+    try {
+      const resolved = this.sourcePaths.get(path) ?? resolvePath(path);
+      this.sourcePaths.set(path, resolved);
+      return resolved;
+    } catch (cause) {
+      throw new UsageError(`Cannot read "${printable(path)}": ${fileProblem(cause)}`, { cause });
+    }
   }
 
-  /** Like {@linkcode file}, for a path whose files only go to a service. */
-  mounted(path: string, user: string): void {
-    const real = realPath(path);
-    this.realPaths.set(path, real);
-    if (/^\/proc\/.+\/environ$/.test(real)) {
-      throw new UsageError(
-        `Cannot read "${printable(path)}": it may expose HYPERCORE_* variables, such as the API token`,
-      );
-    }
-    // A link that cannot be resolved may still be opened, such as one to a pipe.
-    if (isLink(real)) this.add("file", resolve(dirname(real), Deno.readLinkSync(real)), user);
-    else if (!this.#isProject || !isWithin(real, this.folder)) this.add("file", real, user);
+  /** Like {@linkcode source}, and adds a reach if the path leads outside the project, also by symbolic links. Returns the path. */
+  file(path: string, user: string): string {
+    if (path === "/dev/stdin") this.#addStream(path);
+    const { realPath } = this.source(path);
+    if (!this.#isProject || !isWithin(realPath, this.folder)) this.add("file", realPath, user);
+    return path;
   }
 
   /** Like {@linkcode file}, for a path that the user has chosen. It is added only if the project may have made it a link. */
   chosenFile(path: string, user: string): void {
-    if (STREAM.test(path)) return;
-    this.readPaths.add(path);
-    if (isLink(path) || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
+    if (STREAM.test(path)) return this.#addStream(path);
+    const { links } = this.source(path);
+    const isLinked = links.length > 0 && isLink(path);
+    if (isLinked || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
   }
 
-  /** Reads a Compose file or variable file, and adds it to {@linkcode readFiles}. Throws {@linkcode UsageError} with the path `shown`. */
+  /** Reads a file that {@linkcode file} or {@linkcode chosenFile} has checked, at most once. Throws an Error with the reason. */
+  read(path: string, maxBytes: number): ReadFile {
+    if (!this.readFiles.has(path)) {
+      using file = openPath(this.sourcePaths.get(path)!);
+      this.readFiles.set(path, { data: file.read(maxBytes), stat: file.stat });
+    }
+    return this.readFiles.get(path)!;
+  }
+
+  /** Like {@linkcode read}, for a Compose file or variable file. Throws {@linkcode UsageError} with the path `shown`. */
   readText(path: string, shown: string): string {
-    const text = readText(path, { shown, maxBytes: MAX_FILE_BYTES });
-    if (!this.readFiles.has(path)) this.readFiles.set(path, { data: new TextEncoder().encode(text) });
-    return text;
+    try {
+      const { data } = this.read(path, MAX_FILE_BYTES);
+      if (!isUtf8(data)) throw new Error("it is not UTF-8 text");
+      return new TextDecoder().decode(data);
+    } catch (cause) {
+      throw new UsageError(`Cannot read "${printable(shown)}": ${fileProblem(cause)}`, { cause });
+    }
+  }
+
+  #addStream(path: string): void {
+    this.sourcePaths.set(path, { path, realPath: path, links: [], isStream: true });
   }
 
   get all(): Reach[] {

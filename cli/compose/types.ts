@@ -1,5 +1,6 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Note } from "../output/notes.ts";
+import type { ResolvedPath } from "./project_path.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {
@@ -55,10 +56,10 @@ export interface ComposeApplication {
   reaches: readonly Reach[];
   /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
   ownIfNew: readonly Reach[];
-  /** The paths of this machine that the files name, with where each led when they were read. */
-  realPaths: ReadonlyMap<string, string>;
-  /** Those of them that a deployment reads for itself, such as env files and build contexts; not those that are only mounted. */
-  readPaths: readonly string[];
+  /** The paths of this machine that a deployment reads for itself, such as env files and build contexts, also optional ones that are missing. */
+  sourcePaths: readonly ResolvedPath[];
+  /** The paths of this machine that services mount or get copies of. Empty until the mounts are planned. */
+  mountedPaths: readonly ResolvedPath[];
   /** Those of all applications. */
   covered: readonly CoveredFolder[];
 }
@@ -69,9 +70,12 @@ export interface Reach {
    * - on this machine: a `file` or folder, a `variable` of the user's environment, an option of a `build`
    * - in the cluster: an `application`, `secret`, `volume` or `network`
    * - on a node: a `folder`, a `device`, or a `privilege` that weakens the containment
+   * - only where a workload could have written the files: a symbolic `link` out of a writable path, and a new `mount` of a host path
    */
   kind:
     | "file"
+    | "link"
+    | "mount"
     | "variable"
     | "build"
     | "application"
@@ -84,8 +88,6 @@ export interface Reach {
   name: string;
   /** Where symbolic links lead a `folder` or `device` on the nodes; absent without links. A `file` has its target as its name. */
   targets?: string[];
-  /** One of these links that a workload may have made. */
-  untrustedLink?: string;
   /** Keys of the Compose files, or variable files, that use it. */
   usedBy: string[];
 }
@@ -111,6 +113,22 @@ export interface ImageBuild {
   isAlwaysBuilt?: true;
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
+  /** The paths of this machine that the builder opens. */
+  inputs?: readonly BuildInput[];
+}
+
+/** A path of this machine that a builder opens. */
+export interface BuildInput {
+  /**
+   * Builders find a `default-dockerfile` and an `ignore-file` by their names. Docker prefers the first default Dockerfile, and buildah the
+   * last. A `direct` input is a local cache or a key or socket of ssh, which no copy can stand for.
+   */
+  role: "context" | "dockerfile" | "default-dockerfile" | "ignore-file" | "secret" | "direct";
+  resolved: ResolvedPath;
+  /** The argument of the builder that names the path. */
+  argument?: string;
+  /** The end of that argument that is the path, if that is not all of it. */
+  text?: string;
 }
 
 /** The names of a project. */

@@ -260,3 +260,16 @@ function invalidArgument<T>(parse: () => T): T {
     throw new InvalidArgumentError((error as Error).message);
   }
 }
+
+/** The flags with which a user consents in advance. */
+export interface ConsentOptions {
+  yes?: true;
+  /** The items that `--yes` allows although a workload could have written the project's files. */
+  grant?: string[];
+}
+
+/** Returns the flag `--grant`. */
+export function grantOption() {
+  const description = "with --yes, allow this item even if a workload could have written the project's files";
+  return onlyFlag(collected("--grant <kind:name>", description, String));
+}

@@ -1,12 +1,14 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { type DiskAmount, sumOf } from "../disk_level.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { COMPLETE } from "../lib/tar_options.ts";
 import { FileHelper } from "./file_helper.ts";
+import { OPENED_DIRECTORY } from "./sandbox.ts";
 
 /** Major number of loop devices; see the kernel's Documentation/admin-guide/devices.txt. */
 const LOOP_MAJOR = 7;
@@ -59,11 +61,15 @@ async function du(
 
 /** Yields a tar archive of a directory's files. Throws if files change during the operation. */
 export async function* packFiles(
-  path: string,
+  source: string | ForeignFile,
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
+  const isPath = typeof source === "string";
+  // Only root's programs run in the sandbox.
+  const path = isPath ? source : Deno.uid() === 0 ? OPENED_DIRECTORY : source.path;
+  const access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
   const args = ["--create", ...COMPLETE, "--directory", path, "."];
-  await using process = new FileHelper("tar", args, { readable: [path], signal });
+  await using process = new FileHelper("tar", args, { ...access, signal });
   yield* process.output;
   await process.end();
 }

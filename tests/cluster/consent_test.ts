@@ -3,6 +3,8 @@ import { rmSync } from "node:fs";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { CoverService } from "../../proto/gen/hypercore/v1/cover_pb.ts";
+import { fileIdOf } from "../../runtime/write_history.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -88,8 +90,8 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   await step("a link in the folder of one application misleads no other", async () => {
     link("rows/inner", "private");
     assert.match(
-      await cli(`up ${project("blog", "~/rows/inner:/data")} --yes`, { code: 1 }),
-      /is a symbolic link/,
+      await cli(`up ${project("blog", "~/rows/inner:/data")} --yes`, { code: 2 }),
+      /follows a symbolic link/,
     );
     assert.deepEqual(allowed(), ["app:shop:~/rows:suid"]);
   });
@@ -132,7 +134,8 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     const local = project("local", "./data:/data");
     link("local/data", "rows");
     const world = agreeingAfter(() => link("local/data", "private"));
-    assert.match(await cli(`up ${local}`, { world, code: 1 }), /now leads to ~\/private instead of ~\/rows/);
+    await cli(`up ${local}`, { world });
+    assert.deepEqual(allowed().filter((entry) => entry.startsWith("app:")), ["app:local:~/rows:suid"]);
   });
 
   await step("a folder that is sent along is not read from another target unasked", async () => {
@@ -155,13 +158,98 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     link("wiki/data-1/inner", "wiki/.git");
     project("wiki", "./data/inner:/inner:ro");
     assert.match(
-      await cli(`up ${wiki} --yes`, { code: 1 }),
-      /data-1\/inner is a symbolic link that a workload may/,
+      await cli(`up ${wiki} --yes`, { code: 2 }),
+      /^! follows a symbolic link that a workload may have made: ~\/wiki\/data\/inner -> ~\/wiki\/.git$/m,
     );
     assert.match(
       await cli(`${wiki} run -v ~/wiki/data/inner:/inner web`, { code: 125 }),
-      /^! .* -> \.\/\.git /m,
+      /^! .* -> ~\/wiki\/\.git$/m,
     );
-    assert.match(await cli(`up ${wiki}`, { world: agreeingAfter(() => {}) }), /^! .* -> \.\/\.git /m);
+    assert.match(await cli(`up ${wiki}`, { world: agreeingAfter(() => {}) }), /^! .* -> ~\/wiki\/\.git$/m);
+  });
+
+  /** Writes a Compose file with keys of its service and of its root, and returns the flag that selects it. */
+  const compose = (folder: string, service: object, top: object = {}) => {
+    const web = {
+      image: "web:1",
+      healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
+      ...service,
+    };
+    Deno.mkdirSync(`${dir}/${folder}`, { recursive: true });
+    Deno.writeTextFileSync(`${dir}/${folder}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
+    return `-f ~/${folder}/compose.yaml`;
+  };
+  const refused = async (line: string, { code = 2, world = root } = {}) =>
+    assert.match(
+      await cli(line, { code, world }),
+      /a workload could have written .* --yes grants nothing new/,
+    );
+  const marker = `${dir}/marker`;
+  Deno.writeTextFileSync(marker, "marker");
+  const greedy = [{ secrets: ["s"] }, { secrets: { s: { file: marker } } }] as const;
+
+  await step("no command takes --yes for a file that a workload could have written", async () => {
+    const own = { volumes: [".:/app"], environment: ["HOME"] };
+    const forum = compose("forum", own);
+    for (const command of ["up", "pull --ignore-pull-failures", "up"]) await cli(`${command} ${forum} --yes`);
+    compose("forum", { ...greedy[0], build: "." }, greedy[1]);
+    for (const command of ["pull", "build", "deploy", "up", "up --no-in-place -p copied"]) {
+      await refused(`${command} ${forum} --yes`);
+    }
+    await refused(`${forum} run --yes web`, { code: 125 });
+    compose("forum", { ...own, ...greedy[0] }, greedy[1]);
+    await refused(`up ${forum} -p copied --yes`, { world: remote });
+    await refused(`up ${forum} --yes --grant file:~/other`);
+    assert.match(await cli(`up ${forum}`, { code: 2 }), /add: --yes --grant file:~\/marker$/m);
+    await cli(`up ${forum} --yes --grant file:~/marker`);
+    await cli(`pull --ignore-pull-failures ${forum}`);
+  });
+
+  await step("neither another name nor another place makes such a file trusted", async () => {
+    await cli("down forum");
+    await cli("node disallow ~/forum");
+    await refused(`up ${compose("forum", greedy[0], { ...greedy[1], name: "fresh" })} --yes`);
+    await refused(`up ${compose("forum/below", ...greedy)} --yes`);
+    await refused(`up ${compose("forum", { volumes: ["./more:/more"] }, { name: "fresh" })} --yes`);
+    Deno.writeTextFileSync(`${dir}/forum/part.yaml`, "services: {part: {image: 'web:1'}}");
+    await refused(`up ${compose("including", {}, { include: ["../forum/part.yaml"] })} --yes`);
+    // Only a file system that stores creation times lets a directory be recognized under another name.
+    if (fileIdOf(`${dir}/forum`) === "") return;
+    Deno.renameSync(`${dir}/forum`, `${dir}/renamed`);
+    await refused(`up ${compose("renamed", ...greedy)} --yes`);
+  });
+
+  await step("what a job could write, or a checkout has brought, is not trusted either", async () => {
+    const tool = compose("tool", {});
+    await cli(`up ${tool}`);
+    await cli(`${tool} run --yes -d -v ~/tool:/src web`);
+    await refused(`up ${compose("tool", ...greedy)} --yes`);
+    await cli(`up ${compose("notes", {})}`);
+    const laptop = { env: { ...env, HYPERCORE_DATA_DIR: `${dir}/absent` } };
+    await cli("checkout notes ~/copy", { world: laptop });
+    await refused(`up ${compose("copy", ...greedy)} --yes`, { world: laptop });
+  });
+
+  await step("the agent tells other users which paths workloads could write", async () => {
+    const paths = ["tool", "notes", ""].map((name) => ({ path: `${dir}/${name}`.replace(/\/$/, "") }));
+    const { writers } = await clientOf(node, CoverService).findWriters({ paths });
+    assert.deepEqual(writers.map(({ isMounted, containsWritable }) => [isMounted, containsWritable]), [
+      [true, true],
+      [false, false],
+      [false, true],
+    ]);
+  });
+
+  await step("a config follows no new link out of a writable path, but root's own link", async () => {
+    const service = { volumes: ["./data:/data"], configs: ["c"], env_file: "data/vars" };
+    const mail = compose("mail", service, { configs: { c: { file: "data/config" } } });
+    Deno.mkdirSync(`${dir}/mail/data`);
+    for (const name of ["data/config", "vars"]) Deno.writeTextFileSync(`${dir}/mail/${name}`, "A=marker");
+    Deno.symlinkSync("../vars", `${dir}/mail/data/vars`);
+    await cli(`up ${mail}`);
+    await cli(`up ${mail}`);
+    Deno.removeSync(`${dir}/mail/data/config`);
+    Deno.symlinkSync("vars", `${dir}/mail/data/config`);
+    assert.match(await cli(`up ${mail} --yes`, { code: 2 }), /^! .* link .*data\/config -> ~\/mail\/vars$/m);
   });
 });

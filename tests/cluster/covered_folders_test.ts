@@ -136,7 +136,8 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("a folder outside is covered if it is written, and stays if it is only read", async () => {
     site.define({ ...services, mail: ["../spool:/spool", "../certs:/certs:ro"] });
-    await cli(COVER);
+    assert.match(await cli(COVER, { code: 2 }), /--yes grants nothing new/);
+    await cli(`${COVER} --grant folder:${dir}/spool:rw --grant folder:${dir}/certs:ro`);
     assert.deepEqual(await site.covered(), [cwd, `${dir}/spool`]);
   });
 

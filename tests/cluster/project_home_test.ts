@@ -110,7 +110,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
 
   await step("no token mounts more of a project than root's deployment does", async () => {
     await refused("rollback shop", /web:\/private mounts more/, admin);
-    await cli("node allow app:other:~");
+    await cli("node allow app:other:~:ro");
     for (
       const source of ["~", "~/x/../shop/.env", "/proc/self/root~/shop", "shop.srv--node-20270101-000000"]
     ) {

@@ -133,13 +133,6 @@ export function controlsProject(
     readPaths.some((read) => isWithin(posix.resolve(folder, read), path));
 }
 
-/** Reports whether a service of root's latest deployment {@linkcode controlsProject}. */
-export function isWrittenByServices(folders: AppFolders): boolean {
-  return projectMounts(folders).some(({ mount }) =>
-    !mount!.readOnly && controlsProject(realPathOf(mount!, folders)!, folders.home!)
-  );
-}
-
 /** Returns the names of the mounts for which root must choose to leave the home: those with data or, without any, all that are in use. */
 function changedMounts(
   folders: AppFolders,

@@ -3,7 +3,12 @@
  * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/covers has the mounts.
  */
 
-import { CoverService, type SettleCoversRequest } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import {
+  CoverService,
+  FindWritersRequestSchema,
+  IdentifiedPathSchema,
+  type SettleCoversRequest,
+} from "../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
@@ -14,7 +19,10 @@ import { barsContainers, mountsOfCover } from "../../../runtime/covers/layers.ts
 import { CoverMounts } from "../../../runtime/covers/mod.ts";
 import { type Cover, CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
 import { programsIn } from "../../../runtime/covers/programs.ts";
+import { writablePathsOf } from "../../../runtime/writable_paths.ts";
+import { writersOf } from "../../../runtime/write_history.ts";
 import { clientApi } from "../../rpc/access.ts";
+import { all, rules } from "../../rpc/scope.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
@@ -40,8 +48,18 @@ export interface CoversOptions extends Omit<ReconcilerOptions, "store" | "mounts
 /** The covered folders of this node. Their mounts outlast the agent. */
 export class Covers implements Feature, CoveringVolumes {
   readonly clientApis = [clientApi(CoverService, {
-    methods: { settle: (request, { signal }) => untilAborted(this.#settle(request), signal) },
-    access: { settle: { role: "operate" } },
+    methods: {
+      settle: (request, { signal }) => untilAborted(this.#settle(request), signal),
+      findWriters: async ({ paths }) => {
+        const writable = await writablePathsOf(this.#options.dataDir);
+        return { writers: paths.map((each) => writersOf(each, writable)) };
+      },
+    },
+    access: { settle: { role: "operate" }, findWriters: { role: "operate", scope: "any" } },
+    fields: [
+      rules(FindWritersRequestSchema, all("nested", "paths")),
+      rules(IdentifiedPathSchema, all("free", "path fileId")),
+    ],
   })];
   readonly #options: CoversOptions;
   readonly #store: CoverStore;

@@ -4,8 +4,9 @@ import type { ImageBuild, Reach } from "../../compose/types.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { Consent } from "./consent.ts";
+import type { ClientOptions, ConsentOptions } from "../../options/mod.ts";
+import { grantConsent } from "./consent/mod.ts";
+import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { NotePrinter } from "./notes.ts";
 import { build } from "./prepare.ts";
 import { readProject, selectServices } from "./read_project.ts";
@@ -13,13 +14,12 @@ import { readProject, selectServices } from "./read_project.ts";
 /** What a build can reach outside its project. The rest needs consent only once a service runs. */
 const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];
 
-interface BuildOptions extends ClientOptions {
+interface BuildOptions extends ClientOptions, ConsentOptions {
   buildArg?: string[];
   cache: boolean;
   pull?: true;
   quiet?: true;
   withDependencies?: true;
-  yes?: true;
 }
 
 /** Runs `hypercore build [SERVICE…]`. Builds images on this machine and sends them to the cluster. Changes nothing that runs. */
@@ -40,15 +40,13 @@ export async function buildServices(given: readonly string[], flags: BuildOption
     reaches: project.reaches.filter(matters),
     ownIfNew: project.ownIfNew.filter(matters),
   };
-  const consent = await Consent.of({ project: reaching, api, io });
-  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
-  await consent.remember(io);
-  consent.checkLinks(action);
+  const consent = await reviewConsent(reaching, { createsApplication: false, options, api, io });
+  await grantConsent([consent], { paragraphs: [consentParagraph(consent)], options, action, io });
   using interrupt = untilInterrupted(io);
   const notes = new NotePrinter({ io });
   const complete = builds.map((each) => withFlags(each, flags));
   const isQuiet = flags.quiet ?? io.isQuiet;
-  await build(complete, { api, action, application, interrupt, notes, io: { ...io, isQuiet } });
+  await build(complete, { api, action, application, interrupt, notes, options, io: { ...io, isQuiet } });
   return exitCode.ok;
 }
 

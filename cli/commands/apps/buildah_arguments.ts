@@ -1,10 +1,8 @@
-import { join } from "node:path";
+import { readDockerfiles } from "../../compose/build.ts";
 import type { ImageBuild } from "../../compose/types.ts";
 import { printable } from "../../output/mod.ts";
 import type { Note } from "../../output/notes.ts";
 
-/** Names under which buildah looks for the Dockerfile of a context. */
-const DEFAULT_FILES = ["Containerfile", "Dockerfile"];
 /** Matches a repository without tag or digest, which is the only kind of external cache that buildah has. */
 const REPOSITORY = /^(?:type=registry,ref=)?((?:[\w.-]+:\d+\/)?[\w./-]+)$/;
 
@@ -12,7 +10,7 @@ const REPOSITORY = /^(?:type=registry,ref=)?((?:[\w.-]+:\d+\/)?[\w./-]+)$/;
  * Adapts the arguments of `docker build` to buildah, with which podman builds too. Returns them with a note for the user about each
  * difference.
  */
-export async function buildahArguments(build: ImageBuild): Promise<{ args: string[]; notes: Note[] }> {
+export function buildahArguments(build: ImageBuild): { args: string[]; notes: Note[] } {
   const args: string[] = [];
   const notes: Note[] = [];
   const note = (text: string) =>
@@ -31,7 +29,7 @@ export async function buildahArguments(build: ImageBuild): Promise<{ args: strin
         `${flag} ${cache} is ignored: buildah and podman accept only a repository without a tag as a cache`,
       );}
   }
-  const reason = args.includes("--no-cache") ? undefined : await whyUncached(build);
+  const reason = args.includes("--no-cache") ? undefined : whyUncached(build);
   if (reason !== undefined) {
     args.unshift("--no-cache");
     note(
@@ -41,21 +39,14 @@ export async function buildahArguments(build: ImageBuild): Promise<{ args: strin
   return { args, notes };
 }
 
-async function whyUncached(build: ImageBuild): Promise<string | undefined> {
-  const texts = await readDockerfiles(build);
+function whyUncached(build: ImageBuild): string | undefined {
+  // A preprocessor can add anything to a file named *.in.
+  const isPreprocessed = build.inputs?.some(({ role, argument }) =>
+    role === "dockerfile" && argument!.endsWith(".in")
+  );
+  const texts = isPreprocessed ? [] : readDockerfiles(build);
   if (texts.length === 0) return "its Dockerfile cannot be read in advance and may have";
   return texts.some(hasBindMount) ? "its Dockerfile has" : undefined;
-}
-
-/** Returns the texts of the Dockerfiles that the builder may use; none if they are remote, preprocessed or unreadable. */
-async function readDockerfiles({ arguments: args, dockerfile }: ImageBuild): Promise<string[]> {
-  if (dockerfile !== undefined) return [dockerfile];
-  const context = args.at(-1)!;
-  const at = args.lastIndexOf("--file");
-  const paths = at === -1 ? DEFAULT_FILES.map((name) => join(context, name)) : [args[at + 1]];
-  if (!context.startsWith("/") || paths[0].endsWith(".in")) return [];
-  // The builder reports a file that it needs and cannot read.
-  return (await Promise.all(paths.map((path) => Deno.readTextFile(path).catch(() => [])))).flat();
 }
 
 /** Reports whether a Dockerfile may have a bind mount. That is the default type, and a variable can stand for it. */

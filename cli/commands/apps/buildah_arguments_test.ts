@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
+import { readApplication } from "../../compose/mod.ts";
 import type { ImageBuild } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { NotePrinter } from "./notes.ts";
@@ -45,12 +46,16 @@ Deno.test("buildah builds a Dockerfile with a bind mount without its layer cache
 Deno.test("buildah uses its layer cache only if the Dockerfile is known", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const isCached = async (...args: string[]) => !(await printed({ arguments: args })).includes("--no-cache");
+  const isCached = async (build: string) => {
+    await Deno.writeTextFile(`${dir}/compose.yaml`, `services: {web: {build: ${build}}}`);
+    const input = { files: [], profiles: [], envFiles: [], environment: {}, projectName: "shop", cwd: dir };
+    return !(await printed(readApplication(input).builds[0])).includes("--no-cache");
+  };
   await Deno.writeTextFile(`${dir}/Dockerfile`, "COPY . .");
-  assert.equal(await isCached(dir), true);
+  assert.equal(await isCached("."), true);
   await Deno.writeTextFile(`${dir}/Containerfile`, BIND);
-  assert.equal(await isCached(dir), false);
-  assert.equal(await isCached("--file", `${dir}/Dockerfile`, dir), true);
+  assert.equal(await isCached("."), false);
+  assert.equal(await isCached("{dockerfile: Dockerfile}"), true);
   assert.equal(await isCached("https://example.org/web.git"), false);
 });
 

@@ -6,6 +6,7 @@ import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_p
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { apiError } from "../../client/mod.ts";
+import { openPath } from "../../compose/project_path.ts";
 import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import { formatBytes, formatLines, printable } from "../../output/mod.ts";
@@ -105,7 +106,9 @@ export class Copier implements Disposable {
     await allDone(this.#direct.map(({ volume }) => this.#pass({ volume, isLast: true })));
     for (const { label, path, volume, to } of this.#transfers.filter(({ isDirect }) => !isDirect)) {
       await io.err(formatLines([`copying all of ${label}`]));
-      await importVolume({ name: volume, node: to, archive: packFiles(path, interrupt.signal) }, {
+      using source = openPath({ realPath: path });
+      const archive = packFiles(source.descriptor ?? path, interrupt.signal);
+      await importVolume({ name: volume, node: to, archive }, {
         api,
         interrupt,
       });
@@ -142,7 +145,8 @@ export class Copier implements Disposable {
   /** Returns a path at which the files have the owners that their containers see. */
   async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
     if (idMaps === undefined) return path;
-    const view = await privateView({ path }, { idMaps, isReadOnly: true }).catch((error) => {
+    using source = openPath({ realPath: path });
+    const view = await privateView(source, { idMaps, isReadOnly: true }).catch((error) => {
       throw new CommandError(
         `${this.#deployment.action}: ${reasonOf(error)}; ` +
           `pack ${label} with tar in a container, and give it to "hypercore volume import"`,

@@ -3,14 +3,14 @@ import type { DeployRequest, GetFoldersResponse, Service } from "../../../proto/
 import type { Api } from "../../client/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
+import type { ClientOptions, ConsentOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import type { Journal } from "./journal/changes.ts";
 import type { NotePrinter } from "./notes.ts";
 
 /** Flags of `deploy`. */
-export interface DeployOptions extends ClientOptions, ProjectOptions {
+export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOptions {
   /** Set by the command `up`, which has the next five flags. */
   isUp?: true;
   removeOrphans?: true;
@@ -43,7 +43,6 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   pull?: string;
   printRequest?: true;
   dryRun?: true;
-  yes?: true;
   verbose?: true;
   json?: true;
 }

@@ -14,6 +14,7 @@ import {
   argument,
   clientCommand,
   collected,
+  grantOption,
   impliedOption,
   jsonOption,
   parsed,
@@ -277,7 +278,8 @@ function composeCommand(program: Command, name: string) {
   return addClientOptions(addProjectOptions(program.command(name)))
     .addOption(
       onlyFlag(new Option("-y, --yes", "allow access outside the project or the application without asking")),
-    );
+    )
+    .addOption(grantOption());
 }
 
 function addBackupCommands(program: Command, io: Io, finish: Finish): void {

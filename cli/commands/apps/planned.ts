@@ -1,6 +1,6 @@
 import { clone, create } from "@bufbuild/protobuf";
 import { type DeployRequest, DeployRequestSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { Consent } from "./consent.ts";
+import type { Consent } from "./consent/review.ts";
 import type { Deployment } from "./deployment.ts";
 import type { MovePlan } from "./docker/plan.ts";
 import type { CoverPlan } from "./mounts/cover_plan.ts";

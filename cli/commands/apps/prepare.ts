@@ -4,10 +4,12 @@ import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
 import type { ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
+import { BuildInputs, type StagedBuild } from "./consent/build_inputs.ts";
 import type { DeployFields } from "./deployment.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Interrupt } from "../../interrupt.ts";
@@ -64,16 +66,19 @@ export async function validate(
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
 export async function build(
   builds: readonly ImageBuild[],
-  { api, action, application, interrupt, notes, io }: Pick<
-    Preparation,
-    "api" | "action" | "application" | "interrupt" | "notes" | "io"
-  >,
+  { api, action, application, interrupt, notes, options, io }:
+    & Pick<
+      Preparation,
+      "api" | "action" | "application" | "interrupt" | "notes" | "io"
+    >
+    & { options: ClientOptions },
 ): Promise<void> {
   const { signal } = interrupt;
   try {
     const builder = await findBuilder(signal);
+    await using inputs = await BuildInputs.open(builds, { options, api, io });
     for (const each of builds) {
-      await buildImage(each, { builder, notes, io, signal });
+      await buildImage(await inputs.stage(each, { ...builder, signal }), { builder, notes, io, signal });
       const [image] = await pushImage(each.image, { api, interrupt, io });
       for (const { template } of application.services) {
         if (template!.imageRef === each.image) template!.imageDigest = image.digest;
@@ -121,7 +126,7 @@ async function findBuilder(signal: AbortSignal): Promise<Builder> {
 
 /** Builds an image. Prints the builder's output to standard error. Throws CommandError if the build fails. */
 export async function buildImage(
-  build: ImageBuild,
+  build: StagedBuild,
   { builder, notes, io, signal }: {
     builder: Builder;
     notes: NotePrinter;
@@ -131,12 +136,12 @@ export async function buildImage(
 ): Promise<void> {
   const { image, dockerfile } = build;
   const { args, notes: differences } = builder.isBuildah
-    ? await buildahArguments(build)
+    ? buildahArguments(build)
     : { args: build.arguments, notes: [] };
   await notes.print(differences);
   const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
   const [program, ...words] = [
-    ...builder.isBuildah ? bindableView() : [],
+    ...build.wrapper ?? (builder.isBuildah ? bindableView() : []),
     builder.program,
     "build",
     ...io.isQuiet ? ["--quiet"] : [],

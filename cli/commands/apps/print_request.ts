@@ -6,18 +6,19 @@ import type { ComposeApplication } from "../../compose/types.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { Consent } from "./consent.ts";
+import { grantConsent } from "./consent/mod.ts";
+import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { belongsToNode } from "../../../agent/spec/system_paths.ts";
 import { NotePrinter } from "./notes.ts";
-import { ask, type Paragraph } from "./question.ts";
+import type { Paragraph } from "./question.ts";
 import { planMountsOffline } from "./mounts/mod.ts";
 import type { CopyPlan } from "./mounts/copies.ts";
 
 /**
  * Runs `hypercore deploy --print-request`: prints a project as the JSON of a `DeployRequest`, and calls no agent. Throws
- * {@linkcode UsageError} if its deployment takes more than that one request, and like {@linkcode ask}.
+ * {@linkcode UsageError} if its deployment takes more than that one request, and like {@linkcode grantConsent}.
  */
 export async function printRequest(
   project: ComposeApplication,
@@ -38,11 +39,9 @@ export async function printRequest(
   const notes = new NotePrinter({ io, isVerbose: options.verbose });
   await notes.print(project.notes);
   await notes.summarize();
-  const { paragraph } = await Consent.withoutCluster(project, io);
-  const paragraphs = [{ ...paragraph, isOnce: true }, printedFiles(project.application)];
-  if (!options.yes && paragraphs.some(({ needsConsent }) => needsConsent)) {
-    await ask(paragraphs, { action, io });
-  }
+  const consent = await reviewConsent(project, { options, io });
+  const paragraphs = [{ ...consentParagraph(consent), isOnce: true }, printedFiles(project.application)];
+  await grantConsent([{ ...consent, granted: undefined }], { paragraphs, options, action, io });
   await io.out(json);
   return exitCode.ok;
 }

@@ -5,7 +5,8 @@ import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
-import { Consent } from "./consent.ts";
+import { grantConsent } from "./consent/mod.ts";
+import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { readProject, selectServices } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
 
@@ -32,9 +33,13 @@ export async function pull(
   const action = `Cannot pull the images of "${application}"`;
   // The name of an image can carry a variable to a registry.
   const reaches = project.reaches.filter(({ kind }) => kind !== "folder");
-  const consent = await Consent.of({ project: { ...project, reaches }, api, io });
-  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
-  await consent.remember(io);
+  const consent = await reviewConsent({ ...project, reaches }, {
+    createsApplication: false,
+    options,
+    api,
+    io,
+  });
+  await grantConsent([consent], { paragraphs: [consentParagraph(consent)], options, action, io });
   using interrupt = untilInterrupted(io);
   const results = [];
   for (const [image, users] of Map.groupBy(wanted, ({ template }) => template!.imageRef)) {

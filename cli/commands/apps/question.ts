@@ -16,26 +16,6 @@ export interface Paragraph {
   alternative?: string;
 }
 
-/** Prints the paragraphs, and asks once. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
-export async function ask(
-  paragraphs: readonly Paragraph[],
-  { action, io }: { action: string; io: Io },
-): Promise<void> {
-  await io.err(textOf(paragraphs));
-  if (!io.stdinIsTerminal) {
-    throw new UsageError(
-      `${action}: it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them` +
-        [...new Set(paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : ""))].join(""),
-    );
-  }
-  const lasts = paragraphs.some(({ needsConsent, isOnce }) => needsConsent && !isOnce);
-  if (
-    !await isConfirmed(`Allow the items marked with !${lasts ? ", now and for later deployments" : ""}?`, io)
-  ) {
-    throw new CommandError(`${action}: nothing was changed`);
-  }
-}
-
 /** Returns the lines of a plan. */
 export function textOf(paragraphs: readonly Paragraph[]): string {
   const general = new Set(paragraphs.flatMap(({ general = [] }) => general));

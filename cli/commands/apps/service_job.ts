@@ -15,15 +15,16 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
-import { Consent } from "./consent.ts";
+import { grantConsent } from "./consent/mod.ts";
+import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { deployProject } from "./deploy.ts";
 import { buildsOf, readProject, selectServices } from "./read_project.ts";
 import type { DeployOptions, Mounting } from "./deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
-import { planHome } from "./mounts/home.ts";
-import { confirmGrants, confirmOlderJob } from "./mounts/home_questions.ts";
+import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
+import { confirmOlderJob } from "./mounts/home_questions.ts";
 import { knownFolders } from "./mounts/known_folders.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
@@ -31,7 +32,6 @@ import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
 import { nodePathOf } from "./mounts/path_reaches.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/real_paths.ts";
-import { ask } from "./question.ts";
 import { NotePrinter } from "./notes.ts";
 import { build, validate } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
@@ -79,7 +79,7 @@ export async function startServiceJob(
   await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });
   const mounts = await planJobMounts(mounting);
-  const consent = await askForJob(mounts, { ...mounting, flags });
+  await askForJob(mounts, { ...mounting, flags });
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   const code = await provide(read, { name, dependencies, action, options, api, io });
@@ -89,8 +89,8 @@ export async function startServiceJob(
     throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
   }
   await createPaths(mounts.missing, mounting);
+  await recordWritablePaths(mounting);
   using interrupt = untilInterrupted(io);
-  consent.checkLinks(action);
   await prepareJob(mounts, { ...mounting, interrupt });
   const [service] = selectServices(application, [name]);
   const services = [{ ...service, pullPolicy: options.pull ?? service.pullPolicy }];
@@ -150,8 +150,8 @@ function withJob(
 async function askForJob(
   mounts: MountPlan,
   { flags, ...job }: Mounting & { flags: SpawnMessage },
-): Promise<Consent> {
-  const { project, services: [name], options, io } = job;
+): Promise<void> {
+  const { project, services: [name] } = job;
   const typed = mounts.rows.filter((row) =>
     row.mounts.every(({ service, target }) =>
       service === name && flags.mounts?.some((each) => each.target === target)
@@ -160,16 +160,11 @@ async function askForJob(
   const reaches = project.reaches.filter((reach) =>
     reach.targets !== undefined || !typed.some(({ path }) => path === nodePathOf(reach))
   );
-  const consent = await Consent.of({ ...job, project: { ...project, reaches } });
-  consent.refuseBlindYes(job);
-  await confirmGrants(consent, { ...job, typedTargets: flags.mounts?.map(({ target }) => target!) });
-  if (!options.yes) {
-    const paths = shownPaths(mounts, { ...job, reaches: consent.reaches });
-    const paragraphs = [consent.paragraphBesidePaths, pathsParagraph(paths, project)];
-    if (paragraphs.some(({ needsConsent }) => needsConsent)) await ask(paragraphs, job);
-  }
-  await consent.remember(io);
-  return consent;
+  const hostMounts = hostMountsOf(mounts, { ...job, typedPaths: typed.map(({ facts }) => facts?.realPath) });
+  const consent = await reviewConsent({ ...project, reaches }, { ...job, hostMounts });
+  const paths = shownPaths(mounts, { ...job, reaches: consent.reaches });
+  const paragraphs = [consentParagraph(consent, { hasPathRows: true }), pathsParagraph(paths, project)];
+  await grantConsent([consent], { ...job, paragraphs });
 }
 
 /** Deploys what the cluster lacks of a service and its dependencies, and starts stopped ones. Updates none. Returns an exit code. */

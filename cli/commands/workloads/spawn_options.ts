@@ -11,6 +11,7 @@ import type { Io } from "../../io.ts";
 import {
   accumulated,
   collected,
+  grantOption,
   impliedOption,
   jsonOption,
   type OptionsOf,
@@ -77,6 +78,7 @@ export type RunOptions =
     pull?: "always" | "missing" | "never";
     deps: boolean;
     yes?: true;
+    grant?: string[];
     verbose?: true;
     detachKeys: string;
   };
@@ -224,6 +226,7 @@ export function addRunOptions(command: Command): () => RunOptions {
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
+    .addOption(grantOption())
     .addOption(onlyFlag(new Option("--build", "build the image of a service even if it exists")))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
   return () => whole.opts();

@@ -204,7 +204,7 @@ export class ModelReader {
     const given = isLong ? entryOf(include, "project_directory") : undefined;
     const own = given === undefined ? dirname(files[0]) : resolve(folder, textOf(given));
     const envFiles = isLong ? entryOf(include, "env_file") : undefined;
-    if (envFiles === undefined) this.options.reaches.readPaths.add(resolve(own, ".env")); // also if it is missing
+    if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // also if it is missing
     const envPaths = envFiles !== undefined
       ? textsOf(envFiles).map((path) => resolve(folder, path))
       : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);

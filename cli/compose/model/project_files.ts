@@ -45,6 +45,8 @@ export function findProjectFiles(
     home: environment.HOME || undefined,
     covered: coveredFolders(),
   });
+  // Whoever can delete the Compose file in the starting directory chooses that of a parent directory.
+  if (files.length === 0 && folderOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];

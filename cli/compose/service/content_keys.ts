@@ -6,7 +6,7 @@ import { printable } from "../../output/mod.ts";
 import { accessOf, type FileAccess } from "../contents.ts";
 import { externalName } from "./external.ts";
 import { MAX_CONTENT_BYTES } from "../limits.ts";
-import { fileProblem, readBytes, statOf } from "../local_files.ts";
+import { fileProblem } from "../local_files.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import {
   entriesOf,
@@ -110,10 +110,9 @@ function readDefinition(
   const file = requiredEntry(definition, "file");
   const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
   try {
-    const stat = statOf(path);
-    const data = readBytes(path, MAX_CONTENT_BYTES);
-    const own = stat === undefined ? access : accessOf(stat);
-    reaches.readFiles.set(path, (own.mode & 0o004) === 0 ? { data, access: own } : { data });
+    const { data, stat } = reaches.read(path, MAX_CONTENT_BYTES);
+    const own = accessOf(stat);
+    if ((own.mode & 0o004) === 0) reaches.readFiles.set(path, { data, stat, access: own });
     return { data, access: own };
   } catch (error) {
     throw invalid(file, `Cannot read "${printable(textOf(file))}": ${fileProblem(error)}`, { cause: error });

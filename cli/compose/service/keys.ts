@@ -447,7 +447,7 @@ function readFile(
     throw invalid(format, "the format must be raw, or omitted");
   }
   const file = resolve(item.source.folder, textOf(path));
-  reaches.readPaths.add(file); // whoever can create it decides as much
+  if (file !== "/dev/stdin") reaches.source(file); // whoever can create it decides as much
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;
   try {

@@ -4,7 +4,8 @@ import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";
 import { MAX_CONTENT_BYTES } from "../limits.ts";
-import { fileProblem, readBytes, statOf } from "../local_files.ts";
+import { fileProblem, statOf } from "../local_files.ts";
+import { openPath, resolvePath } from "../project_path.ts";
 import {
   booleanOf,
   entriesOf,
@@ -213,8 +214,9 @@ function sendTimeZone(
     );
   }
   try {
-    const target = { path: entry.target, access: accessOf(stat), isDirectory: false };
-    template.files.push(project.contents.add(readBytes(path, MAX_CONTENT_BYTES), target));
+    using file = openPath(resolvePath(path));
+    const target = { path: entry.target, access: accessOf(file.stat), isDirectory: false };
+    template.files.push(project.contents.add(file.read(MAX_CONTENT_BYTES), target));
   } catch (cause) {
     throw invalid(entry.item, `Cannot read "${path}": ${fileProblem(cause)}`, { cause });
   }

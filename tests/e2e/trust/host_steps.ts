@@ -15,7 +15,7 @@ const PAGE = "until wget -qO- 127.0.0.1:8080; do sleep 0.1; done";
 
 export const steps: Steps = async (test, trust) => {
   const { agents: [n1, n2] } = trust, allowlist = new Allowlist(n1);
-  const file = `${trust.allowedFolder}/host.yaml`, deploy = ["deploy", "-f", file, "-p", "host", "--yes"];
+  const file = `${n1.dir}/host.yaml`, deploy = ["deploy", "-f", file, "-p", "host", "--yes"];
   await Deno.writeTextFile(file, COMPOSE);
   const operator = await trust.client("host-operator", "--role", "operate");
   const shell = async (service: string, script: string) =>

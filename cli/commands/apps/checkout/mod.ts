@@ -5,7 +5,6 @@
 
 import { resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
-import { isWrittenByServices } from "../../../../agent/spec/home/project_home.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
@@ -16,6 +15,7 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { recordCheckout } from "../consent/writers.ts";
 import { requireClosedFolder } from "../mounts/home.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
@@ -45,7 +45,8 @@ export async function checkout(
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;
   const lines = await bringFiles(stored, { home, checkout });
-  if (isNewHome) await root.addProject(home.folder, { isWritten: isWrittenByServices(known.folders!) });
+  await recordCheckout(home?.folder ?? folder, { ...checkout, folders: home?.record });
+  if (isNewHome) await root.addProject(home.folder);
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;
   const flags = [

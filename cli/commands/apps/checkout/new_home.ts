@@ -18,7 +18,8 @@ import { MOVING, readOperations, showProgress } from "../../../client/operations
 import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import { rememberCheckout } from "../consent.ts";
+import { grantConsent } from "../consent/mod.ts";
+import { checkoutConsent } from "../consent/review.ts";
 import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts";
 import { lacksFiles } from "../mounts/left_files.ts";
 import type { Checkout } from "./stored_files.ts";
@@ -99,7 +100,8 @@ export async function takeHome(
   await api.client(AppService).getProject({ application, homeFolder: folder }, interrupt.callOptions).catch(
     fail,
   );
-  await rememberCheckout(application, { folder, io: checkout.io });
+  const consent = await checkoutConsent({ folder, application: { name: application } }, checkout.io);
+  await grantConsent([consent], { paragraphs: [], options: {}, action, io: checkout.io });
   for (const { path, isShared } of mounts) {
     // As in Docker, only root gets to the files of a volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);

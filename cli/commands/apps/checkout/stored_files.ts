@@ -1,4 +1,5 @@
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { Buffer } from "node:buffer";
+import { existsSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { FileService } from "../../../../proto/gen/hypercore/v1/files_pb.ts";
@@ -7,6 +8,7 @@ import { runCommand } from "../../../../runtime/lib/command.ts";
 import { ignoreMissing } from "../../../../runtime/lib/files.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
+import { openPath, resolvePath } from "../../../compose/project_path.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
@@ -65,8 +67,9 @@ export function compareStoredFiles(files: readonly ProjectFile[], folder: string
   return files.filter(({ service }) => service === "").flatMap(({ path, data = new Uint8Array() }) => {
     const local = resolve(folder, path);
     if (!existsSync(local)) return `${path}; ${WRITES_COPY}`;
-    const isSame = statSync(local).isFile() && statSync(local).size === data.length &&
-      readFileSync(local).equals(data);
+    using file = openPath(resolvePath(local));
+    const isSame = file.stat.isFile && file.stat.size === data.length &&
+      Buffer.compare(file.read(data.length), data) === 0;
     return isSame ? [] : `the deployed version of ${path}; ${WRITES_COPY}`;
   });
 }

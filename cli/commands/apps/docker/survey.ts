@@ -23,6 +23,7 @@ import {
   writtenPaths,
 } from "./project.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
 import { entriesAt } from "../mounts/content.ts";
 
 /** Docker as the command has found it, and one of its projects. */
@@ -142,7 +143,7 @@ function folderProblem(
   );
   if (other !== undefined) return `Docker's project keeps data in ${other}; run this command in that folder`;
   try {
-    for (const { path } of Deno.uid() === 0 ? [] : localMounts) Array.from(entriesAt(path));
+    for (const { path } of Deno.uid() === 0 ? [] : localMounts) Array.from(entriesAt(realPath(path)));
   } catch (error) {
     return `${(error as Error).message}; run this command as root`;
   }

@@ -8,7 +8,7 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { stateFolder } from "../consent.ts";
+import { stateFolder } from "../consent/state.ts";
 import type { Deployment } from "../deployment.ts";
 import { rootAccess } from "../mounts/root.ts";
 import type { Changes, Journal } from "./changes.ts";

@@ -1,13 +1,12 @@
-/** Reads the files of a path that a deployment copies. Symbolic links in a folder stay links, as they do in a bind mount. */
+/** Reads the files of a path that a deployment copies. All paths are real ones. Symbolic links in a folder stay links, as they do in a bind mount. */
 
 import { createHash } from "node:crypto";
-import { createReadStream } from "node:fs";
 import { basename, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { pipeline } from "node:stream/promises";
 import { accessOf, type FileAccess } from "../../../compose/contents.ts";
 import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
-import { readBytes, statOf } from "../../../compose/local_files.ts";
+import { type OpenedPath, openPath } from "../../../compose/project_path.ts";
 
 /** Block size of tar archives, bytes. */
 const BLOCK_BYTES = 512;
@@ -34,13 +33,13 @@ export interface SmallContent {
 
 /** Yields a path under `name`, and then all below it in a fixed order, without sockets and the like. Yields nothing if it is missing. */
 export function* entriesAt(path: string, name = "."): Generator<Entry> {
-  const stat = statOf(path);
+  const stat = statAt(path);
   if (stat !== undefined) yield* walk({ name, path, stat });
 }
 
 /** Reports whether a path has a {@linkcode smallContent}. Stops reading at that limit. */
 export function isSmall(path: string): boolean {
-  const top = statOf(path);
+  const top = statAt(path);
   if (top !== undefined && !top.isDirectory) return top.isFile && top.size <= MAX_CONTENT_BYTES;
   let blocks = 2;
   for (const { name, stat, linkname = "" } of entriesAt(path)) {
@@ -56,9 +55,9 @@ export function isSmall(path: string): boolean {
 /** Returns undefined if a path is too large. A missing one is an empty folder. The result does not depend on the files' times. */
 export async function smallContent(path: string): Promise<SmallContent | undefined> {
   if (!isSmall(path)) return undefined;
-  const stat = statOf(path);
-  if (stat?.isFile) {
-    return { data: readBytes(path, MAX_CONTENT_BYTES), access: accessOf(stat), isDirectory: false };
+  if (statAt(path)?.isFile) {
+    using file = openFile(path);
+    return { data: file.read(MAX_CONTENT_BYTES), access: accessOf(file.stat), isDirectory: false };
   }
   const data = await buffer(archiveOf(entriesAt(path).drop(1), { hasTimes: false }));
   return { data, access: { uid: 0, gid: 0, mode: 0o755 }, isDirectory: true };
@@ -76,7 +75,7 @@ export async function digestOfFiles(path: string): Promise<string> {
   for (const entry of entriesAt(path).filter(isData)) {
     hash.update(JSON.stringify([entry.name, entry.linkname ?? entry.stat.size]));
     if (!entry.stat.isFile) continue;
-    for await (const chunk of createReadStream(entry.path)) hash.update(chunk);
+    for await (const chunk of chunksOf(entry.path)) hash.update(chunk);
   }
   return hash.digest("hex");
 }
@@ -93,7 +92,7 @@ export function archiveOf(
       ...header,
       size: stat.size,
       mtime: hasTimes ? stat.mtime! : undefined,
-      data: createReadStream(path),
+      data: chunksOf(path),
     };
   }));
 }
@@ -131,13 +130,35 @@ export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8A
 
 function* walk(entry: Entry): Generator<Entry> {
   const { isFile, isDirectory, isSymlink } = entry.stat;
-  if (isSymlink) yield { ...entry, linkname: Deno.readLinkSync(entry.path) };
-  if (isFile || isDirectory) yield entry;
+  if (isFile || isDirectory || isSymlink) yield entry;
   if (!isDirectory) return;
-  for (const name of Array.from(Deno.readDirSync(entry.path), ({ name }) => name).sort()) {
-    const path = join(entry.path, name);
-    yield* walk({ name: join(entry.name, name), path, stat: Deno.lstatSync(path) });
+  using directory = openPath({ realPath: entry.path });
+  for (const { name, ...rest } of directory.entries()) {
+    yield* walk({ ...rest, name: join(entry.name, name), path: join(entry.path, name) });
   }
+}
+
+/** Returns undefined if nothing is at a path. */
+function statAt(realPath: string): Deno.FileInfo | undefined {
+  try {
+    using opened = openPath({ realPath });
+    return opened.stat;
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return undefined;
+    throw error;
+  }
+}
+
+function openFile(realPath: string): OpenedPath {
+  const file = openPath({ realPath });
+  if (file.stat.isFile) return file;
+  file[Symbol.dispose]();
+  throw new Error(`${realPath} is no longer a regular file; run the command again`);
+}
+
+async function* chunksOf(path: string): AsyncGenerator<Uint8Array> {
+  using file = openFile(path);
+  yield* file.stream();
 }
 
 function isData({ name, stat }: Entry): boolean {

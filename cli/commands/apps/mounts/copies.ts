@@ -9,7 +9,8 @@ import { type ContentFile, MountSchema } from "../../../../proto/gen/cluster/ser
 import type { Application, Content, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { projectVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { Contents } from "../../../compose/contents.ts";
-import { fileProblem, readBytes } from "../../../compose/local_files.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import { openPath } from "../../../compose/project_path.ts";
 import type { ComposeApplication, Reach } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
@@ -97,7 +98,7 @@ export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
 export function reachesOfCopies(
   rows: readonly PathRow[],
   project: ComposeApplication,
-): Pick<ComposeApplication, "reaches" | "realPaths"> {
+): Reach[] {
   const isOfNode = (path?: string) =>
     !project.localMounts.some((each) => each.path === path) ||
     rows.some((row) => row.kind === "real" && row.path === path);
@@ -112,16 +113,10 @@ export function reachesOfCopies(
     name,
     usedBy: [...new Set(all.flatMap(({ mounts }) => mounts).map(({ service }) => `services.${service}`))],
   }));
-  return {
-    reaches: [
-      ...files,
-      ...project.reaches.filter((reach) => reach.kind !== "folder" || isOfNode(nodePathOf(reach))),
-    ],
-    realPaths: new Map([
-      ...project.realPaths,
-      ...read.map(({ path, facts }) => [path, facts!.realPath] as const),
-    ]),
-  };
+  return [
+    ...files,
+    ...project.reaches.filter((reach) => reach.kind !== "folder" || isOfNode(nodePathOf(reach))),
+  ];
 }
 
 /** Reads the small writable files of an application again, once the programs that write them have stopped. Throws an Error. */
@@ -136,7 +131,8 @@ export function readFilledFilesAgain(application: Application, plan: CopyPlan): 
   for (const { file, copy } of files) {
     if (copy?.mount === undefined) continue;
     const { target: path, uid, gid, mode } = file;
-    const data = readBytes(copy.path, MAX_CONTENT_BYTES);
+    using opened = openPath({ realPath: copy.path });
+    const data = opened.read(MAX_CONTENT_BYTES);
     file.record = contents.add(data, { path, access: { uid, gid, mode }, isDirectory: false }).record;
   }
   application.contents = contents.all;
@@ -165,9 +161,6 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
     type === "absent" && !service.template!.mounts.find(({ target }) => target === mount.target)!.createSource
   ) {
     throw new Error("it does not exist, and create_host_path is false");
-  }
-  if (isWithin(realPath, "/proc")) {
-    throw new Error("it may expose HYPERCORE_* variables, such as the API token");
   }
   if (row.kind === "sent") return await sentCopy({ row, mount }, planning);
   // The outermost mounted folder is the volume, so that all services see what one writes.

@@ -9,15 +9,15 @@ import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
+import { resolvePath } from "../../../compose/project_path.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
-import { isSmall } from "./content.ts";
+import { entriesAt, isSmall } from "./content.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
 import { excludedFolders, includedFolders } from "./exclusions.ts";
-import { followLinks } from "./links.ts";
 import { rootAccess } from "./root.ts";
 
 /** Returns the bind mounts of a project as it was read. */
@@ -94,7 +94,7 @@ function inspect(
   mounts: readonly PathMount[],
   mounting: Mounting & { excluded: readonly string[] },
 ): PathFacts {
-  const { realPath, links } = followLinks(mounts[0].path);
+  const { realPath, links } = resolvePath(mounts[0].path);
   const type = typeOf(realPath, mounting);
   const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
     !isWrittenByOthers(realPath, mounting) && commonFolder([realPath], mounting.excluded) === undefined &&
@@ -104,7 +104,7 @@ function inspect(
 
 /** Returns what a deployment from elsewhere needs to know about a path of the project. */
 export function inspectElsewhere(path: string, mounting: Pick<Mounting, "project">): PathFacts {
-  const { realPath, links } = followLinks(path);
+  const { realPath, links } = resolvePath(path);
   const type = typeOf(realPath, mounting);
   return { realPath, links, type, isSmall: type === "file" && isSmall(realPath) };
 }
@@ -140,5 +140,5 @@ function writtenByKept({ project: { application, inactiveServices }, known, serv
 
 /** An empty folder gets its files later, or is the mount point of a disk, so no copy can stand for it. */
 function hasEntries(folder: string): boolean {
-  return Iterator.from(Deno.readDirSync(folder)).some(() => true);
+  return entriesAt(folder).drop(1).some(() => true);
 }

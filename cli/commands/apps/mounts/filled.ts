@@ -1,6 +1,6 @@
 /** Fills a volume once with a writable path of the project. */
 
-import { basename } from "node:path";
+import { basename, dirname } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { flagsFor, mountName } from "../../../../agent/spec/mount_sources.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
@@ -9,6 +9,7 @@ import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_p
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
+import { openPath } from "../../../compose/project_path.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { pack } from "../../../local_tar.ts";
@@ -89,8 +90,11 @@ export async function fillPaths(
     application.sources!.copies.find((copy) => copy.volume === volume)!.digest = await digestOf(each);
     const { volumes } = groupWith([volume], templates, requestedVolumes);
     const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[volume];
-    const { isDirectory } = await Deno.stat(path);
-    const archive = pack(path, {
+    using opened = openPath({ realPath: path });
+    const { isDirectory } = opened.stat;
+    // tar follows no link in the name of a file, only in the path of its directory.
+    using parent = openPath({ realPath: dirname(path) });
+    const archive = pack(isDirectory ? opened.path : `${parent.path}/${basename(path)}`, {
       name: isDirectory ? "." : basename(label),
       isDirectory,
       keepsOwners: true,

@@ -4,18 +4,15 @@ import { existsSync } from "node:fs";
 import { relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
-import {
-  controlsProject,
-  homeProblem,
-  realPathOf,
-  tokenProblem,
-} from "../../../../agent/spec/home/project_home.ts";
+import { homeProblem, realPathOf, tokenProblem } from "../../../../agent/spec/home/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { fileIdOf } from "../../../../runtime/write_history.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
+import type { HostMounts } from "../consent/review.ts";
 import type { Deployment } from "../deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
 import { isRootOnNode, rootAccess } from "./root.ts";
@@ -81,14 +78,39 @@ export function checkProjectFolder(deployment: AtHome): void {
   requireClosedFolder(deployment.project.folder, { ...deployment, root: rootAccess(deployment)! });
 }
 
-/** Notes on this node that a folder is a project, and whether its services can change what root deploys from it. */
+/** Returns the host paths that all services of root's project get, and those that they had; undefined for other users. */
+export function hostMountsOf(
+  { allowances }: { allowances: readonly { source: string }[] },
+  { typedPaths = [], ...deployment }: AtHome & { typedPaths?: readonly (string | undefined)[] },
+): HostMounts | undefined {
+  const { project, known: { folders } } = deployment;
+  if (rootAccess(deployment) === undefined) return undefined;
+  const wanted = mountedPaths({ ...deployment, services: [] }).filter(({ path }) =>
+    !typedPaths.includes(path)
+  )
+    .map((mount) => {
+      const isInProject = project.ownsFolder && isWithin(mount.path, project.folder);
+      return { ...mount, needsGrant: isInProject || allowances.some(({ source }) => source === mount.path) };
+    });
+  const isSameHome = folders?.home?.folder === project.folder &&
+    folders.home.nodeId === deployment.known.nodeId;
+  const deployed = (isSameHome ? folders.rootMounts : []).flatMap(({ mount }) => {
+    const path = realPathOf(mount!, folders!);
+    return path === undefined ? [] : { path, isReadOnly: mount!.readOnly };
+  });
+  return { wanted, deployed };
+}
+
+/** Notes on this node that a folder is a project, and which paths its services can write. */
 export async function recordProjectFolder(deployment: AtHome): Promise<void> {
-  const { home } = deployment.project.application;
-  if (!home?.folder) return;
-  const isWritten = mountedPaths(deployment).some(({ path, isReadOnly }) =>
-    !isReadOnly && controlsProject(path, home)
-  );
-  if (isWritten || hasHome(deployment)) await rootAccess(deployment)!.addProject(home.folder, { isWritten });
+  await recordWritablePaths(deployment);
+  if (hasHome(deployment)) await rootAccess(deployment)!.addProject(deployment.project.folder);
+}
+
+/** Adds the host paths that root's deployment or job lets services write to the node's write history. */
+export async function recordWritablePaths(deployment: AtHome): Promise<void> {
+  const paths = mountedPaths(deployment).filter(({ isReadOnly }) => !isReadOnly).map(({ path }) => path);
+  await rootAccess(deployment)?.recordWritable(paths);
 }
 
 /** Returns the present services with real paths that a deployment leaves as they are. Only the agent knows that of orphans. */
@@ -107,15 +129,16 @@ function hasHome(deployment: AtHome): boolean {
   return Boolean(folder) && mountedPaths(deployment).some(({ path }) => isWithin(path, folder!));
 }
 
-function describe({ folder, ownsFolder, readPaths, localMounts }: ComposeApplication): ProjectHome {
+function describe({ folder, ownsFolder, sourcePaths, localMounts }: ComposeApplication): ProjectHome {
   if (!ownsFolder) return create(ProjectHomeSchema);
-  const { ino, birthtime } = Deno.statSync(folder);
   const repositories = localMounts.map(({ path }) => `${path}/.git`).filter((path) => existsSync(path));
-  const paths = [...readPaths, ...repositories].flatMap((path) => [path, realPath(path)]);
+  const paths = [
+    ...sourcePaths.flatMap(({ path, realPath }) => [path, realPath]),
+    ...repositories.flatMap((path) => [path, realPath(path)]),
+  ];
   return create(ProjectHomeSchema, {
     folder,
-    // A file system gives the number of a deleted folder to the next one.
-    fileId: birthtime === null ? "" : `${ino}-${birthtime.getTime()}`,
+    fileId: fileIdOf(folder),
     readPaths: [...new Set(paths.map((path) => relative(folder, path)))].sort(),
   });
 }

@@ -5,7 +5,6 @@
 
 import { create } from "@bufbuild/protobuf";
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
-import { realPath } from "../../../compose/reaches.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import type { Mounting } from "../deployment.ts";
 import { type Protection, protectionOf } from "../protection.ts";
@@ -90,7 +89,8 @@ export async function planMountsOffline(project: ComposeApplication, action: str
   const rows = decideMounts(mounts, { isAtHome: false, covered: [], paths });
   const copies = await planCopies(rows, { project, action });
   useCopies(project, copies);
-  Object.assign(project, reachesOfCopies(rows, project));
+  project.reaches = reachesOfCopies(rows, project);
+  project.mountedPaths = resolvedPathsOf(rows);
   return copies;
 }
 
@@ -100,6 +100,12 @@ export function pendingPaths(
   { isDryRun }: { isDryRun: boolean },
 ): string[] {
   return [...missing, ...isDryRun ? allowances.map(({ source }) => source) : []];
+}
+
+function resolvedPathsOf(rows: readonly PathRow[]): ComposeApplication["mountedPaths"] {
+  return rows.flatMap(({ path, facts }) =>
+    facts ? { path, realPath: facts.realPath, links: facts.links } : []
+  );
 }
 
 async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts: MountFacts }> {
@@ -127,14 +133,10 @@ async function useRows(
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
   const unfilled = await planFilling(needed.flatMap(({ filled }) => filled ?? []), mounting);
   useCopies(project, copies);
-  if (!mounting.isAtHome) Object.assign(project, reachesOfCopies(rows, project));
+  if (!mounting.isAtHome) project.reaches = reachesOfCopies(rows, project);
   useSharedVolumes(mounting);
   project.reaches = await reachesWith(rows, mounting);
-  const local = rows.filter(({ facts }) => facts !== undefined);
-  project.realPaths = new Map([
-    ...project.realPaths,
-    ...local.map(({ path }) => [path, realPath(path)] as const),
-  ]);
+  project.mountedPaths = resolvedPathsOf(rows);
   project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
   return {
     rows,

@@ -2,7 +2,6 @@
 
 import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import type { Reach } from "../../../compose/types.ts";
 import type { PathRow } from "./decide.ts";
 import type { Mounting } from "../deployment.ts";
@@ -42,25 +41,12 @@ function reachOf(
       folders.some((folder) => isWithin(posix.dirname(link), folder) && !isWithin(realPath, folder))
     );
   const written = rows.filter(({ mounts }) => mounts.some(({ isReadOnly }) => !isReadOnly));
-  const untrustedLink = linkOutOf(writtenSoFar(mounting));
   const isInside = project.ownsFolder && isWithin(realPath, project.folder);
-  if (isInside && !untrustedLink && !linkOutOf(written.map(({ facts }) => facts!.realPath))) return undefined;
+  if (isInside && !linkOutOf(written.map(({ facts }) => facts!.realPath))) return undefined;
   return {
     kind: "folder",
     name: `${path}:${mounts.every(({ isReadOnly }) => isReadOnly) ? "ro" : "rw"}`,
     usedBy: [...new Set(mounts.map(({ service }) => `services.${service}`))],
     ...realPath !== path && { targets: [realPath] },
-    ...untrustedLink && { untrustedLink },
   };
-}
-
-/** Returns the paths of this node in which a workload may have made a link. */
-function writtenSoFar(mounting: Mounting): string[] {
-  const { project: { application, covered }, known: { folders } } = mounting;
-  return [
-    ...rootAccess(mounting)!.writablePaths().map(({ path }) => path),
-    ...covered.filter((each) => each.application !== application.name).map(({ path }) => path),
-    ...folders?.rootMounts.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, folders) ?? []) ??
-      [],
-  ];
 }

@@ -5,7 +5,7 @@ import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
-import type { PlannedReach } from "../consent.ts";
+import type { PlannedReach } from "../consent/review.ts";
 import type { Mounting } from "../deployment.ts";
 import { copiesOf, isProtected, protectionOf } from "../protection.ts";
 import type { Paragraph } from "../question.ts";

@@ -42,11 +42,7 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
   using copyLocks = new DisposableStack();
   let code: number = exitCode.failed;
   try {
-    for (const each of plans) {
-      each.consent.checkLinks(each.action);
-      await each.consent.remember(each.io);
-      await offerHttps(each);
-    }
+    for (const each of plans) await offerHttps(each);
     await using allowed = new AsyncDisposableStack();
     for (const each of plans) allowed.defer(await allowPaths(each.mounts.allowances, each));
     const checked = await checkAll(attempts);

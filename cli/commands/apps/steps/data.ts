@@ -34,8 +34,6 @@ export async function fillVolumes(all: readonly Checked[], copyLocks: Disposable
   const copiers = all.map((each) => held.use(new Copier({ ...each, interrupt })));
   for (const each of all) copyLocks.use(await beginCopy(each.request.application!, { ...each, interrupt }));
   await noteBarriers(moves);
-  // The builds have taken time, in which a link may have changed.
-  for (const { consent, action } of all) consent.checkLinks(action);
   for (const each of all) await consentToCover(each);
   for (const each of moves) await takeImages(each, interrupt);
   for (const [at, copier] of copiers.entries()) await copier.begin(all[at].transfers);

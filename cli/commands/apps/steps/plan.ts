@@ -5,7 +5,9 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Note } from "../../../output/notes.ts";
 import { offerBackup } from "../backup_offer.ts";
-import { Consent, statePath } from "../consent.ts";
+import { grantConsent } from "../consent/mod.ts";
+import { consentParagraph, reviewConsent } from "../consent/review.ts";
+import { statePath } from "../consent/state.ts";
 import { planCopyRecord } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 import { DockerEngine } from "../docker/engine.ts";
@@ -17,13 +19,13 @@ import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
 import { diskChangeParagraph } from "../mounts/disks.ts";
 import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/plan_text.ts";
-import { checkProjectFolder, planHome } from "../mounts/home.ts";
-import { confirmGrants, confirmReverts } from "../mounts/home_questions.ts";
+import { checkProjectFolder, hostMountsOf, planHome } from "../mounts/home.ts";
+import { confirmReverts } from "../mounts/home_questions.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { planMounts } from "../mounts/mod.ts";
 import type { Planned } from "../planned.ts";
 import { NotePrinter } from "../notes.ts";
-import { ask, textOf } from "../question.ts";
+import { textOf } from "../question.ts";
 
 export async function deploymentOf(
   project: ComposeApplication,
@@ -74,16 +76,18 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
   checkProjectFolder(deployment);
-  const consent = await Consent.of(deployment);
-  consent.refuseBlindYes(deployment);
+  const consent = await reviewConsent(project, {
+    ...deployment,
+    hostMounts: hostMountsOf(mounts, deployment),
+  });
   const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
   await confirmReverts(deployment);
-  await confirmGrants(consent, deployment);
   const copying = planCopyRecord(mounts.unfilled, deployment);
   const moving = move && describeMove(move);
-  const showsReaches = consent.isNeeded || options.verbose || options.dryRun;
+  const reaches = consentParagraph(consent, { hasPathRows: true });
+  const showsReaches = reaches.needsConsent || options.verbose || options.dryRun;
   const paragraphs = [
-    showsReaches ? consent.paragraphBesidePaths : undefined,
+    showsReaches ? reaches : undefined,
     copying,
     pathsParagraph(paths, project),
     await uncoveredFolderParagraph(mounts, deployment),
@@ -116,7 +120,7 @@ export async function confirm(plans: readonly Planned[], deployment: Deployment)
     ...plans.length > 1 ? [{ text: `${project.application.name}:\n`, needsConsent: false }] : [],
     ...paragraphs,
   ]);
-  if (paragraphs.some(({ needsConsent }) => needsConsent) && !isDryRun && !options.yes) {
-    await ask(paragraphs, deployment);
-  } else if (!options.json) await io.out(textOf(paragraphs));
+  const consents = plans.map(({ consent }) => consent);
+  const hasAsked = !isDryRun && await grantConsent(consents, { ...deployment, paragraphs });
+  if (!hasAsked && !options.json) await io.out(textOf(paragraphs));
 }

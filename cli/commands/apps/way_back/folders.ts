@@ -70,7 +70,10 @@ export function filledMounts({ project, known: { folders } }: Omit<Project, "roo
 }
 
 /** Returns the paths whose content Docker or Git would run as root. Of a link, both ends count. */
-function instructionPaths({ folder, readPaths }: Leaving["project"]): string[] {
-  return [...readPaths.filter((path) => !statOf(path)?.isDirectory), join(folder, ".git")]
+function instructionPaths({ folder, sourcePaths }: Leaving["project"]): string[] {
+  return [
+    ...sourcePaths.map(({ path }) => path).filter((path) => !statOf(path)?.isDirectory),
+    join(folder, ".git"),
+  ]
     .flatMap((path) => [realPath(path), join(realPath(dirname(path)), basename(path))]);
 }

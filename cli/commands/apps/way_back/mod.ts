@@ -30,7 +30,7 @@ import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { rootAccess } from "../mounts/root.ts";
-import { ask } from "../question.ts";
+import { grantConsent } from "../consent/mod.ts";
 import {
   beginCopies,
   finishCopies,
@@ -210,7 +210,7 @@ async function confirm(
   { covered, filled }: Record<"covered" | "filled", readonly Destination[]>,
   leaving: Leaving,
 ): Promise<void> {
-  const { volumes, node, options, api, io } = leaving;
+  const { volumes, node, api, io } = leaving;
   const { members } = await api.client(ClusterAdminService).members({});
   const text = formatLines([
     ...covered.map(({ path }) =>
@@ -224,8 +224,8 @@ async function confirm(
     ),
     ...strayEntries(members, leaving),
   ]);
-  if (/^!/m.test(text) && !options.yes) await ask([{ text, needsConsent: true, isOnce: true }], leaving);
-  else await io.err(text);
+  const paragraphs = [{ text, needsConsent: /^!/m.test(text), isOnce: true }];
+  if (!await grantConsent([], { ...leaving, paragraphs })) await io.err(text);
 }
 
 async function carryOut({ folders, images }: Plan, writing: Writing): Promise<void> {

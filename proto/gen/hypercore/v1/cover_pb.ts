@@ -12,7 +12,98 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/cover.proto.
  */
 export const file_hypercore_v1_cover: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVDb3ZlcnNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZUNvdmVyc1Jlc3BvbnNlEikKBmNvdmVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5Db3ZlclN0YXR1cyKxAQoLQ292ZXJTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDQoFc3RhdGUYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIQCghvcmlnaW5hbBgGIAEoCRIPCgd3YXJuaW5nGAggASgJEhQKDGxhdGVfY2hhbmdlcxgJIAMoCRIrCgpsYXRlX2VkaXRzGAogASgLMhcuaHlwZXJjb3JlLnYxLkxhdGVFZGl0czJfCgxDb3ZlclNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZUNvdmVyc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_home]);
+  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJBChJGaW5kV3JpdGVyc1JlcXVlc3QSKwoFcGF0aHMYASADKAsyHC5oeXBlcmNvcmUudjEuSWRlbnRpZmllZFBhdGgiLwoOSWRlbnRpZmllZFBhdGgSDAoEcGF0aBgBIAEoCRIPCgdmaWxlX2lkGAIgASgJIkEKE0ZpbmRXcml0ZXJzUmVzcG9uc2USKgoHd3JpdGVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5QYXRoV3JpdGVycyJZCgtQYXRoV3JpdGVycxISCgppc19tb3VudGVkGAEgASgIEhsKE2hhc191bmtub3duX3dyaXRlcnMYAiABKAgSGQoRY29udGFpbnNfd3JpdGFibGUYAyABKAgiRQoTU2V0dGxlQ292ZXJzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIZChFhd2FpdHNfaW5zcGVjdGlvbhgCIAEoCCJBChRTZXR0bGVDb3ZlcnNSZXNwb25zZRIpCgZjb3ZlcnMYASADKAsyGS5oeXBlcmNvcmUudjEuQ292ZXJTdGF0dXMisQEKC0NvdmVyU3RhdHVzEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg0KBXN0YXRlGAQgASgJEg8KB3Byb2JsZW0YBSABKAkSEAoIb3JpZ2luYWwYBiABKAkSDwoHd2FybmluZxgIIAEoCRIUCgxsYXRlX2NoYW5nZXMYCSADKAkSKwoKbGF0ZV9lZGl0cxgKIAEoCzIXLmh5cGVyY29yZS52MS5MYXRlRWRpdHMyswEKDENvdmVyU2VydmljZRJPCgZTZXR0bGUSIS5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5TZXR0bGVDb3ZlcnNSZXNwb25zZRJSCgtGaW5kV3JpdGVycxIgLmh5cGVyY29yZS52MS5GaW5kV3JpdGVyc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuRmluZFdyaXRlcnNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_home]);
+
+/**
+ * @generated from message hypercore.v1.FindWritersRequest
+ */
+export type FindWritersRequest = Message<"hypercore.v1.FindWritersRequest"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.IdentifiedPath paths = 1;
+   */
+  paths: IdentifiedPath[];
+};
+
+/**
+ * Describes the message hypercore.v1.FindWritersRequest.
+ * Use `create(FindWritersRequestSchema)` to create a new message.
+ */
+export const FindWritersRequestSchema: GenMessage<FindWritersRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cover, 0);
+
+/**
+ * @generated from message hypercore.v1.IdentifiedPath
+ */
+export type IdentifiedPath = Message<"hypercore.v1.IdentifiedPath"> & {
+  /**
+   * Absolute, without symbolic links.
+   *
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * See runtime/write_history.ts.
+   *
+   * @generated from field: string file_id = 2;
+   */
+  fileId: string;
+};
+
+/**
+ * Describes the message hypercore.v1.IdentifiedPath.
+ * Use `create(IdentifiedPathSchema)` to create a new message.
+ */
+export const IdentifiedPathSchema: GenMessage<IdentifiedPath> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cover, 1);
+
+/**
+ * @generated from message hypercore.v1.FindWritersResponse
+ */
+export type FindWritersResponse = Message<"hypercore.v1.FindWritersResponse"> & {
+  /**
+   * One for each path, in the order of the request.
+   *
+   * @generated from field: repeated hypercore.v1.PathWriters writers = 1;
+   */
+  writers: PathWriters[];
+};
+
+/**
+ * Describes the message hypercore.v1.FindWritersResponse.
+ * Use `create(FindWritersResponseSchema)` to create a new message.
+ */
+export const FindWritersResponseSchema: GenMessage<FindWritersResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cover, 2);
+
+/**
+ * See runtime/write_history.ts.
+ *
+ * @generated from message hypercore.v1.PathWriters
+ */
+export type PathWriters = Message<"hypercore.v1.PathWriters"> & {
+  /**
+   * @generated from field: bool is_mounted = 1;
+   */
+  isMounted: boolean;
+
+  /**
+   * @generated from field: bool has_unknown_writers = 2;
+   */
+  hasUnknownWriters: boolean;
+
+  /**
+   * @generated from field: bool contains_writable = 3;
+   */
+  containsWritable: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.PathWriters.
+ * Use `create(PathWritersSchema)` to create a new message.
+ */
+export const PathWritersSchema: GenMessage<PathWriters> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cover, 3);
 
 /**
  * @generated from message hypercore.v1.SettleCoversRequest
@@ -36,7 +127,7 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
  * Use `create(SettleCoversRequestSchema)` to create a new message.
  */
 export const SettleCoversRequestSchema: GenMessage<SettleCoversRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cover, 0);
+  messageDesc(file_hypercore_v1_cover, 4);
 
 /**
  * @generated from message hypercore.v1.SettleCoversResponse
@@ -53,7 +144,7 @@ export type SettleCoversResponse = Message<"hypercore.v1.SettleCoversResponse"> 
  * Use `create(SettleCoversResponseSchema)` to create a new message.
  */
 export const SettleCoversResponseSchema: GenMessage<SettleCoversResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cover, 1);
+  messageDesc(file_hypercore_v1_cover, 5);
 
 /**
  * @generated from message hypercore.v1.CoverStatus
@@ -115,7 +206,7 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
  * Use `create(CoverStatusSchema)` to create a new message.
  */
 export const CoverStatusSchema: GenMessage<CoverStatus> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cover, 2);
+  messageDesc(file_hypercore_v1_cover, 6);
 
 /**
  * The folders of the called node at which volumes are mounted. No call can add one. Implemented in agent/storage/covers/mod.ts.
@@ -132,6 +223,16 @@ export const CoverService: GenService<{
     methodKind: "unary";
     input: typeof SettleCoversRequestSchema;
     output: typeof SettleCoversResponseSchema;
+  },
+  /**
+   * Tells which of these paths of the called node a workload could ever write. For users who cannot read the data directory.
+   *
+   * @generated from rpc hypercore.v1.CoverService.FindWriters
+   */
+  findWriters: {
+    methodKind: "unary";
+    input: typeof FindWritersRequestSchema;
+    output: typeof FindWritersResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_cover, 0);

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { fake } from "../../../tests/support/fake.ts";
-import type { Io } from "../../io.ts";
-import { NotePrinter } from "./notes.ts";
-import { buildImage } from "./prepare.ts";
-import { serveFakeApi } from "../../testing/fake_api.ts";
-import { type CliWorld, runCli } from "../../testing/run_cli.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import type { Io } from "../../../io.ts";
+import { NotePrinter } from "../notes.ts";
+import { buildImage } from "../prepare.ts";
+import { serveFakeApi } from "../../../testing/fake_api.ts";
+import { type CliWorld, runCli } from "../../../testing/run_cli.ts";
 
 Deno.test("deploy asks once for consent, before it sends anything", async (t) => {
   await using stack = new AsyncDisposableStack();

@@ -1,0 +1,144 @@
+/**
+ * Gives a builder the files that were checked. Builders open their inputs by path, and walk a context by paths too, so a workload could
+ * redirect them with a symbolic link. An input that a workload can write therefore reaches the builder through a private directory.
+ */
+
+import { basename } from "node:path";
+import { removeAll } from "../../../../runtime/lib/files.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import { type OpenedPath, openPath } from "../../../compose/project_path.ts";
+import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import { extract, pack } from "../../../local_tar.ts";
+import { printable } from "../../../output/mod.ts";
+import { type Inquiry, Writers } from "./writers.ts";
+
+/**
+ * Runs a command in a new mount namespace. Its arguments are pairs of a descriptor's path and a mount point, then `--` and the command.
+ * A descriptor cannot be mounted in another namespace, so the directory is entered by its present name and compared with the descriptor.
+ * With `nosymfollow`, the builder can still copy symbolic links, but the kernel follows none.
+ */
+const WITH_CONTEXTS = /* sh */ `set -e
+while [ "$1" != -- ]; do
+  (
+    if ! cd -P -- "$(readlink "$1")" 2>/dev/null || ! env test . -ef "$1"; then
+      echo "a build context was removed or replaced after it was checked" >&2; exit 1
+    fi
+    mount -nci --rbind . "$2"
+    findmnt -Rnlo TARGET "$2" | while read -r target; do mount -nci -o remount,bind,nosymfollow "$target"; done
+  )
+  shift 2
+done
+shift; exec "$@"`;
+
+/** A build whose arguments name the checked inputs. */
+export interface StagedBuild extends ImageBuild {
+  /** The start of the builder's command line, if the builder needs mounts of its own. */
+  wrapper?: readonly string[];
+}
+
+/** The inputs of some builds that workloads can write. They are held open from before the first build until disposal. */
+export class BuildInputs implements AsyncDisposable {
+  readonly #held = new AsyncDisposableStack();
+  readonly #opened = new Map<BuildInput, OpenedPath>();
+  #directory = "";
+
+  private constructor() {}
+
+  /** Throws {@linkcode CommandError} if an input is missing, or has been replaced by a symbolic link. */
+  static async open(builds: readonly ImageBuild[], inquiry: Inquiry): Promise<BuildInputs> {
+    const all = builds.flatMap(({ inputs = [] }) => inputs);
+    const writers = await Writers.of(all.map(({ resolved }) => resolved), inquiry);
+    await using opening = new AsyncDisposableStack();
+    const result = opening.use(new BuildInputs());
+    for (const { image, inputs = [] } of builds) {
+      if (!writers.isNode || !inputs.some(({ resolved }) => writers.couldWriteInside(resolved))) continue;
+      for (const input of inputs) {
+        if (input.role === "direct" && !writers.couldWriteInside(input.resolved)) continue;
+        result.#open(input, image);
+      }
+    }
+    if (result.#opened.size > 0) {
+      // Workloads may have a mount of /tmp, but not of the data directory.
+      const dir = Deno.uid() === 0 ? inquiry.options.dataDir : undefined;
+      const created = await Deno.makeTempDir({ dir, prefix: "draft-" });
+      result.#directory = result.#held.adopt(await Deno.realPath(created), removeAll);
+    }
+    opening.move();
+    return result;
+  }
+
+  /** Returns a build with private paths for its open inputs. Root mounts the contexts there, and other users get copies. */
+  async stage(
+    build: ImageBuild,
+    { isBuildah, signal }: { isBuildah: boolean; signal: AbortSignal },
+  ): Promise<StagedBuild> {
+    const inputs = build.inputs?.filter((each) => this.#opened.has(each)) ?? [];
+    if (inputs.length === 0) return build;
+    const directory = await Deno.makeTempDir({ dir: this.#directory });
+    const defaults = inputs.filter(({ role }) => role === "default-dockerfile");
+    const dockerfile = isBuildah ? defaults.at(-1) : defaults.at(0);
+    const mounts: string[] = [];
+    let words = [...build.arguments];
+    for (const [index, input] of inputs.entries()) {
+      const opened = this.#opened.get(input)!;
+      const isDockerfile = ["dockerfile", "default-dockerfile", "ignore-file"].includes(input.role);
+      // A builder looks for the ignore file of a Dockerfile beside that Dockerfile.
+      const parent = `${directory}/${isDockerfile ? "dockerfile" : index}`;
+      const staged = `${parent}/${basename(input.resolved.path) || "root"}`;
+      await Deno.mkdir(input.role === "context" ? staged : parent, { recursive: true });
+      if (input.role !== "context") await Deno.writeFile(staged, opened.stream());
+      else if (Deno.uid() === 0) mounts.push(opened.path, staged);
+      else await copyDirectory(opened, { target: staged, image: build.image, signal });
+      if (input === dockerfile) words = ["--file", staged, ...words];
+      const { argument, text = argument } = input;
+      words = words.map((word) => word === argument ? word.slice(0, -text!.length) + staged : word);
+    }
+    const namespace = ["unshare", "--mount", "--propagation=private", "--"];
+    const wrapper = [...namespace, "sh", "-c", WITH_CONTEXTS, "sh", ...mounts, "--"];
+    return { ...build, arguments: words, ...mounts.length > 0 && { wrapper } };
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#held.disposeAsync();
+  }
+
+  #open(input: BuildInput, image: string): void {
+    const { role, resolved } = input;
+    try {
+      if (role === "direct") {
+        throw new Error(
+          "workloads can write there, and could redirect the builder; use a path that no workload mounts",
+        );
+      }
+      const opened = this.#held.use(openPath(resolved));
+      if (opened.stat.isDirectory !== (role === "context") || opened.stat.isFifo || opened.stat.isSocket) {
+        throw new Error(`it is not a ${role === "context" ? "directory" : "regular file"}`);
+      }
+      this.#opened.set(input, opened);
+    } catch (cause) {
+      const message = `Cannot build "${image}" with ${resolved.path}: ${fileProblem(cause)}`;
+      throw new CommandError(printable(message, Infinity), undefined, { cause });
+    }
+  }
+}
+
+/** Copies a directory with tar, which opens each entry relative to its directory, and follows no link. */
+async function copyDirectory(
+  source: OpenedPath,
+  { target, image, signal }: { target: string; image: string; signal: AbortSignal },
+): Promise<void> {
+  async function* archive() {
+    for await (
+      const data of pack(source.path, { name: ".", isDirectory: true, keepsOwners: false, signal })
+    ) {
+      yield { data };
+    }
+  }
+  await extract(archive(), target, { keepsOwners: false, keepsModes: true, signal }).catch((cause) => {
+    signal.throwIfAborted();
+    const message =
+      `Cannot build "${image}": workloads can write to its context, and copying that context failed: ${cause.message}`;
+    throw new CommandError(message, undefined, { cause });
+  });
+}

@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { Allowlist } from "../../../../runtime/allowlist.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import { readApplication } from "../../../compose/mod.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { NotePrinter } from "../notes.ts";
+import { buildImage } from "../prepare.ts";
+import { BuildInputs } from "./build_inputs.ts";
+
+/** Prints its Dockerfile, its secret and two files of its context, and follows links wherever the kernel lets it. */
+const BUILDER = /* sh */ `#!/bin/sh
+cat "$3" "\${5#*src=}" "$8/file"
+cat "$8/link/file" 2>/dev/null || readlink "$8/link"
+`;
+
+Deno.test("a builder gets the inputs that were checked, and cannot leave its context", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  for (const folder of ["shop/src", "private"]) {
+    await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
+    for (const name of ["Dockerfile", "secret", "file"]) {
+      await Deno.writeTextFile(`${dir}/${folder}/${name}`, `${folder}/${name}\n`);
+    }
+  }
+  await Deno.symlink(`${dir}/private`, `${dir}/shop/src/link`);
+  await Deno.writeTextFile(`${dir}/builder`, BUILDER, { mode: 0o700 });
+  await Deno.writeTextFile(
+    `${dir}/shop/compose.yaml`,
+    "services: {web: {build: {context: src, secrets: [s]}}}\nsecrets: {s: {file: src/secret}}",
+  );
+  await new Allowlist({ dataDir: dir }).add([`app:shop:${dir}/shop`]);
+  const { builds } = readApplication({
+    files: [],
+    profiles: [],
+    envFiles: [],
+    environment: {},
+    cwd: `${dir}/shop`,
+  });
+  let printed = "";
+  const io = fake<Io>({
+    env: () => undefined,
+    environment: () => ({ PATH: Deno.env.get("PATH")! }),
+    isQuiet: false,
+    err: (data) => Promise.resolve(void (printed += new TextDecoder().decode(data as Uint8Array))),
+  });
+  const inquiry = { options: fake<ClientOptions>({ dataDir: dir }), io };
+  const inputs = stack.use(await BuildInputs.open(builds, inquiry));
+
+  await Deno.rename(`${dir}/shop/src`, `${dir}/shop/moved`);
+  await Deno.symlink(`${dir}/private`, `${dir}/shop/src`);
+  const builder = { program: `${dir}/builder`, isBuildah: false };
+  const { signal } = new AbortController();
+  const staged = await inputs.stage(builds[0], { ...builder, signal });
+  await buildImage(staged, { builder, notes: new NotePrinter({ io }), io, signal });
+  assert.equal(printed, `shop/src/Dockerfile\nshop/src/secret\nshop/src/file\n${dir}/private\n`);
+  await assert.rejects(BuildInputs.open(builds, inquiry), /replaced by a symbolic link/);
+});

@@ -1,0 +1,82 @@
+/**
+ * The user's consent to what a project reaches outside itself or its application; see docs/explanations/compose.md. review.ts finds
+ * what is new, writers.ts tells whether a workload could have asked for it, and only {@linkcode grantConsent} asks and stores the answer.
+ */
+
+import { shellWord } from "../../../../runtime/lib/text.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
+import type { Io } from "../../../io.ts";
+import type { ConsentOptions } from "../../../options/mod.ts";
+import { printable } from "../../../output/mod.ts";
+import { type Paragraph, textOf } from "../question.ts";
+import { type Consent, grantName } from "./review.ts";
+import { statePath } from "./state.ts";
+
+/** The one question of a command. */
+interface Question {
+  /** All that the question shows, including the reaches of the consents. */
+  paragraphs: readonly Paragraph[];
+  options: ConsentOptions;
+  action: string;
+  io: Io;
+}
+
+/**
+ * Gets the user's consent, from the flags or at the terminal, and stores it. Returns whether it has asked. Throws
+ * {@linkcode CommandError} for a refusal, and {@linkcode UsageError} if it must ask and there is no terminal.
+ */
+export async function grantConsent(consents: readonly Consent[], question: Question): Promise<boolean> {
+  const { paragraphs, options, action, io } = question;
+  const doubted = consents.filter(({ doubt }) => doubt !== undefined).flatMap(({ reaches, doubt }) =>
+    reaches.filter(({ isNew }) => isNew).map((reach) => ({ name: grantName(reach), doubt }))
+  );
+  const unnamed = doubted.filter(({ name }) => !options.yes || !options.grant?.includes(name));
+  const mustAsk = unnamed.length > 0 || (!options.yes && paragraphs.some(({ needsConsent }) => needsConsent));
+  if (mustAsk) {
+    const doubt = unnamed.at(0)?.doubt;
+    await io.err(textOf(paragraphs));
+    if (!io.stdinIsTerminal) {
+      const reason = doubt === undefined
+        ? withoutTerminal(paragraphs)
+        : `${doubt}, so --yes grants nothing new. Check the items marked with !, and answer at a terminal, or add: ${
+          flagsFor(unnamed.map(({ name }) => name), options)
+        }`;
+      throw new UsageError(printable(`${action}: ${reason}`, Infinity));
+    }
+    if (doubt !== undefined) await io.err(`warning: ${printable(doubt, Infinity)}\n`);
+    const lasts = paragraphs.some(({ needsConsent, isOnce }) => needsConsent && !isOnce);
+    const text = `Allow the items marked with !${lasts ? ", now and for later deployments" : ""}?`;
+    if (!await isConfirmed(text, io)) throw new CommandError(`${action}: nothing was changed`);
+  }
+  for (const consent of consents) await store(consent, io);
+  return mustAsk;
+}
+
+function withoutTerminal(paragraphs: readonly Paragraph[]): string {
+  const alternatives = new Set(
+    paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : ""),
+  );
+  return "it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them" +
+    [...alternatives].join("");
+}
+
+function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
+  const words = [...new Set(names)].map((name) => /^[\w/.:=@+-]+$/.test(name) ? name : shellWord(name));
+  return [...yes ? [] : ["--yes"], ...words.map((word) => `--grant ${word}`)].join(" ");
+}
+
+/** Stores a consent for later commands. If that fails, prints a note. */
+async function store({ project, granted }: Consent, io: Io): Promise<void> {
+  if (granted === undefined) return;
+  const path = statePath(project, { kind: "consent", io });
+  // The cluster remembers the mounts of a successful deployment too.
+  if (path === undefined && granted.allowed.length === 0) return;
+  try {
+    if (path === undefined) throw new Error("HOME is not set");
+    const content = { folder: project.folder, application: project.application.name, ...granted };
+    await io.writePrivateFile(path, `${JSON.stringify(content, null, 2)}\n`);
+  } catch (error) {
+    await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
+  }
+}

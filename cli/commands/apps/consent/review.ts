@@ -1,0 +1,216 @@
+/** Compares what a project asks for with what the user has allowed. Changes nothing. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import type { ResolvedPath } from "../../../compose/project_path.ts";
+import type { ComposeApplication, Reach } from "../../../compose/types.ts";
+import type { Io } from "../../../io.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Paragraph } from "../question.ts";
+import { type HostMount, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
+import { type Inquiry, Writers } from "./writers.ts";
+
+/** Key of a folder into which the user has checked the application out. That chooses its name, as `-p` does. */
+const CHECKED_OUT = "checkout";
+
+/** Something that a deployment reaches outside its project or application. */
+export interface PlannedReach extends Reach {
+  /** Whether the user has not allowed it before. */
+  isNew: boolean;
+}
+
+/** What a command needs the user's consent to. */
+export interface Consent {
+  readonly project: ProjectKey;
+  /** Everything that the project reaches. */
+  readonly reaches: readonly PlannedReach[];
+  /** Why `--yes` does not allow the new reaches; absent if it does. */
+  readonly doubt?: string;
+  /** What is stored once the user agrees; absent if that is stored already. */
+  readonly granted?: StoredConsent;
+}
+
+/** The host paths that root's deployment or job gives its services. */
+export interface HostMounts {
+  /** Those that the files ask for, and for which the project's directory or earlier consent would otherwise be enough. */
+  wanted: readonly (HostMount & { service: string; needsGrant: boolean })[];
+  /** Those of root's latest deployment from this directory. */
+  deployed: readonly HostMount[];
+}
+
+/** The parts of an application that need consent, and those that identify its project. */
+type Project = Pick<
+  ComposeApplication,
+  "application" | "folder" | "reaches" | "ownIfNew" | "sourcePaths" | "mountedPaths"
+>;
+
+/**
+ * Returns what a command needs consent to. Without `api`, an application whose name the files choose counts as existing.
+ * `createsApplication` is false for a command after which that name is still free.
+ */
+export async function reviewConsent(
+  project: Project,
+  { hostMounts, createsApplication = true, ...inquiry }: Inquiry & {
+    hostMounts?: HostMounts;
+    createsApplication?: boolean;
+  },
+): Promise<Consent> {
+  const stored = await readConsent(project, inquiry.io);
+  const given = new Set(stored.allowed);
+  const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
+  const doubted = given.has(CHECKED_OUT) ? [] : project.ownIfNew.filter(isNew);
+  const asked = [...inquiry.api ? await existing(doubted, inquiry.api) : doubted, ...project.reaches];
+  const linked = [...project.sourcePaths, ...project.mountedPaths].filter(({ links }) => links.length > 0);
+  const newLinks = linked.filter((each) => isNew(linkReach(each)));
+  const askedFolders = asked.filter((each) => each.kind === "folder" && isNew(each))
+    .map(({ name, targets }) => targets === undefined ? name : `${targets[0]}${name.slice(-":rw".length)}`);
+  const newMounts = (hostMounts === undefined ? [] : mountReaches(hostMounts, stored))
+    .filter(({ name }) => !askedFolders.includes(name));
+  const hasNews = asked.some(isNew) || doubted.length + newLinks.length + newMounts.length > 0;
+  const writers = await Writers.of(hasNews ? [...project.sourcePaths, ...newLinks] : [], inquiry);
+  const forgeable = hasNews ? project.sourcePaths.find((each) => writers.couldWrite(each)) : undefined;
+  const escaping = newLinks.filter((each) => writers.hasEscapingLink(each));
+  const reaches = [
+    ...asked,
+    ...new Map(escaping.map((each) => [each.path, linkReach(each)])).values(),
+    // In a managed directory whose services write only their data, the project's own paths need no consent, as in a plain one.
+    ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
+  ];
+  // A link that is harmless now stays allowed, with this target, once a service can write around it.
+  const remembered = [
+    ...asked,
+    ...linked.map(linkReach),
+    ...createsApplication || forgeable === undefined ? project.ownIfNew : [],
+  ];
+  const granted = {
+    allowed: [...new Set([...given, ...remembered.flatMap(keysOf)])],
+    mounts: hostMounts?.wanted.map(({ path, isReadOnly }) => ({ path, isReadOnly })) ?? stored.mounts,
+  };
+  return {
+    project,
+    reaches: reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })),
+    doubt: doubtAbout(forgeable ?? escaping.at(0), writers),
+    granted: JSON.stringify(granted) === JSON.stringify(stored) ? undefined : granted,
+  };
+}
+
+/** Returns the consent that the user gives by checking an application out: the files may name it, and use its volumes and networks. */
+export async function checkoutConsent(project: ProjectKey, io: Io): Promise<Consent> {
+  const { allowed, mounts } = await readConsent(project, io);
+  const added = [CHECKED_OUT, keyOf({ kind: "application", name: project.application.name })];
+  return { project, reaches: [], granted: { allowed: [...new Set([...allowed, ...added])], mounts } };
+}
+
+/** Reports whether the user has deployed an application from a folder whose files choose its name. */
+export async function isOwnApplication(
+  name: string,
+  { folder, io }: { folder: string; io: Io },
+): Promise<boolean> {
+  const { allowed } = await readConsent({ folder, application: { name } }, io);
+  return allowed.includes(keyOf({ kind: "application", name }));
+}
+
+/** Returns the lines about the reaches. `hasPathRows` leaves out the mounted paths, for a plan that has a row for each. */
+export function consentParagraph({ reaches }: Consent, { hasPathRows = false } = {}): Paragraph {
+  const isTaken = reaches.some(({ kind }) => kind === "application");
+  return {
+    text: reachesText(reaches.filter(({ kind }) => !hasPathRows || kind !== "folder")),
+    needsConsent: reaches.some(({ isNew }) => isNew),
+    alternative: isTaken ? "-p NAME selects the application" : undefined,
+  };
+}
+
+/** Returns the value of `--grant` that allows a reach. */
+export function grantName(reach: Reach): string {
+  return `${reach.kind}:${shownName(reach)}`;
+}
+
+function doubtAbout(written: ResolvedPath | undefined, { isUnknown }: Writers): string | undefined {
+  if (written === undefined) return undefined;
+  return isUnknown
+    ? "this machine is a node, and only root or its upgraded agent can tell whether a workload could have written the project's files"
+    : `a workload could have written ${written.path}`;
+}
+
+function linkReach({ path, realPath }: ResolvedPath): Reach {
+  return { kind: "link", name: path, targets: [realPath], usedBy: [] };
+}
+
+/** Returns the mounts that give a service more than the latest deployment or consent has. */
+function mountReaches({ wanted, deployed }: HostMounts, stored: StoredConsent): Reach[] {
+  const earlier = [...deployed, ...stored.mounts];
+  const added = wanted.filter(({ path, isReadOnly, needsGrant }) =>
+    needsGrant && !earlier.some((each) => isWithin(path, each.path) && (isReadOnly || !each.isReadOnly))
+  );
+  const byName = Map.groupBy(added, ({ path, isReadOnly }) => `${path}:${isReadOnly ? "ro" : "rw"}`);
+  return Array.from(byName, ([name, mounts]) => ({
+    kind: "mount",
+    name,
+    usedBy: [...new Set(mounts.map(({ service }) => `services.${service}`))],
+  }));
+}
+
+/** Descriptions of the kinds of reaches, which the name follows. */
+const REACHES: Readonly<Record<Reach["kind"], string>> = {
+  file: "reads outside the project",
+  link: "follows a symbolic link that a workload may have made:",
+  variable: "reads your variable",
+  build: "builds with",
+  application: "replaces the application",
+  secret: "reads the cluster's secret",
+  volume: "mounts the cluster's volume",
+  network: "joins the cluster's network",
+  folder: "mounts the node's folder",
+  mount: "newly mounts",
+  device: "uses the node's device",
+  privilege: "weakens its isolation with",
+};
+
+/** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
+function reachesText(reaches: readonly PlannedReach[]): string {
+  return reaches.map((reach) => {
+    const { kind, usedBy, isNew } = reach;
+    const users = usedBy.length === 0
+      ? ""
+      : ` (${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"})`;
+    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(shownName(reach), Infinity)}${users}\n`;
+  }).join("");
+}
+
+function shownName({ name, targets }: Reach): string {
+  return targets === undefined ? name : `${name} -> ${targets.join(" or ")}`;
+}
+
+function keysOf(reach: Reach): string[] {
+  return [keyOf(reach), ...(reach.targets ?? []).map((target) => JSON.stringify([keyOf(reach), target]))];
+}
+
+function keyOf({ kind, name }: Pick<Reach, "kind" | "name">): string {
+  return `${kind} ${name}`;
+}
+
+/** Returns the applications, volumes and networks among `ownIfNew` that the cluster has already. */
+async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
+  if (ownIfNew.length === 0) return [];
+  const { VolumeService } = await import("../../../../proto/gen/hypercore/v1/volume_pb.ts");
+  const fail = api.failure("Cannot find out whether the application's name is in use");
+  const { states } = await api.client(ClusterService).list({}).catch(fail);
+  const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
+    sourceRequest?.networks ?? []
+  );
+  // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
+  const { volumes } = await api.client(VolumeService).list({}).catch((error) =>
+    ConnectError.from(error).code === Code.PermissionDenied ? { volumes: [] } : fail(error)
+  );
+  const found: Reach[] = [];
+  for (const each of ownIfNew) {
+    const exists = each.kind === "application"
+      ? await findApplication(api, each.name) !== undefined
+      : (each.kind === "volume" ? volumes.map(({ name }) => name) : networks).includes(each.name);
+    if (exists) found.push(each);
+  }
+  return found;
+}

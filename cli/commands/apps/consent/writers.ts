@@ -1,0 +1,185 @@
+/** Answers whether any workload, past or present, could have written a path of this machine. See docs/trust.md. */
+
+import { dirname } from "node:path";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { writablePathsOf } from "../../../../runtime/writable_paths.ts";
+import {
+  fileIdOf,
+  type IdentifiedPath,
+  type PathWriters,
+  type WritablePath,
+  WriteHistory,
+  writersOf,
+} from "../../../../runtime/write_history.ts";
+import type { Api } from "../../../client/mod.ts";
+import { coveredFolders } from "../../../compose/covered_folders.ts";
+import { fileProblem } from "../../../compose/local_files.ts";
+import type { ResolvedPath } from "../../../compose/project_path.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { printable } from "../../../output/mod.ts";
+import { isOnNode } from "../mounts/root.ts";
+import { stateFolder } from "./state.ts";
+
+/** The command that asks. Without `api`, it calls no agent. */
+export interface Inquiry {
+  options: ClientOptions;
+  api?: Api;
+  io: Io;
+}
+
+const UNKNOWN: PathWriters = { isMounted: false, hasUnknownWriters: true, containsWritable: true };
+
+/** The writers of some resolved paths, of their symbolic links, and of all directories above these. */
+export class Writers {
+  private constructor(
+    private readonly byPath: ReadonlyMap<string, PathWriters>,
+    /** Whether this machine is a node that does not tell this user its writable paths. Every path then counts as writable. */
+    readonly isUnknown: boolean,
+    /** Whether this machine has a data directory. */
+    readonly isNode: boolean,
+  ) {}
+
+  /** Asks the node on this machine, whichever cluster the command calls, and the user's list of checkouts. */
+  static async of(resolved: readonly ResolvedPath[], inquiry: Inquiry): Promise<Writers> {
+    const all = new Set(resolved.flatMap(({ realPath, links }) => [realPath, ...links]).flatMap(withParents));
+    const paths = Array.from(all, (path) => ({ path, fileId: fileIdOf(path) }));
+    const onNode = paths.length === 0 ? [] : await writersOnNode(paths, inquiry);
+    const managed = coveredFolders().map(({ path }) => ({ path, fileId: "", hasUnknownWriters: true }));
+    const imported = [...managed, ...readCheckouts(inquiry.io)];
+    const entries = paths.map((each, index) => {
+      const found = onNode?.[index] ?? UNKNOWN;
+      const hasUnknownWriters = found.hasUnknownWriters || writersOf(each, imported).hasUnknownWriters;
+      return [each.path, { ...found, hasUnknownWriters }] as const;
+    });
+    return new Writers(
+      new Map(entries),
+      onNode === undefined,
+      dataAccess(inquiry.options.dataDir) !== "absent",
+    );
+  }
+
+  /** Reports whether a workload could have written the file, a directory above it, or a symbolic link on the way to it. */
+  couldWrite(resolved: ResolvedPath): boolean {
+    return this.#around(resolved).some(({ isMounted, hasUnknownWriters }) => isMounted || hasUnknownWriters);
+  }
+
+  /** Like {@linkcode couldWrite}, but only by a mount that this machine knows of. */
+  wasMounted(resolved: ResolvedPath): boolean {
+    return this.#around(resolved).some(({ isMounted }) => isMounted);
+  }
+
+  /** Like {@linkcode couldWrite}, but a writable path inside the directory counts too. */
+  couldWriteInside(resolved: ResolvedPath): boolean {
+    return this.couldWrite(resolved) || this.byPath.get(resolved.realPath)!.containsWritable;
+  }
+
+  /** Reports whether a workload could have made a symbolic link that leads this path out of what the workload can write. */
+  hasEscapingLink({ realPath, links }: ResolvedPath): boolean {
+    return links.some((link) => {
+      const boundary = this.#narrowestWritable(dirname(link));
+      return boundary !== undefined && !isWithin(realPath, boundary);
+    });
+  }
+
+  #around({ realPath, links }: ResolvedPath): PathWriters[] {
+    return [realPath, ...links].flatMap(withParents).map((path) => this.byPath.get(path)!);
+  }
+
+  /** Returns the innermost mount through which a workload could write to a directory. If the mounts are unknown, that is the directory itself. */
+  #narrowestWritable(directory: string): string | undefined {
+    for (const path of withParents(directory)) {
+      const { isMounted, hasUnknownWriters } = this.byPath.get(path)!;
+      if (hasUnknownWriters) return directory;
+      if (isMounted) return path;
+    }
+  }
+}
+
+/**
+ * Stores that a directory has files from the cluster, which workloads on any node may have written. `folders` is the application's record
+ * if the directory is its new home. Throws {@linkcode CommandError}.
+ */
+export async function recordCheckout(
+  directory: string,
+  { folders, options, io }: Inquiry & { folders?: AppFolders },
+): Promise<void> {
+  const path = realPath(directory);
+  const entry = { path, fileId: fileIdOf(path), hasUnknownWriters: true };
+  const mounted = (folders?.rootMounts ?? []).filter(({ mount }) => !mount!.readOnly)
+    .flatMap(({ mount }) => realPathOf(mount!, folders!) ?? [])
+    .filter((each) => isWithin(each, path))
+    .map((each) => ({ path: each, fileId: "", hasUnknownWriters: false }));
+  const file = checkoutsFile(io);
+  try {
+    if (dataAccess(options.dataDir) === "open") {
+      await new WriteHistory(options.dataDir).add([entry, ...mounted]);
+    } else if (file !== undefined) {
+      await io.writePrivateFile(file, JSON.stringify([...readCheckouts(io), entry]));
+    } else throw new Error("HOME is not set");
+  } catch (cause) {
+    const message =
+      `Cannot remember that ${path} is a checkout, so read its files before you deploy them with --yes: ${
+        fileProblem(cause)
+      }`;
+    throw new CommandError(printable(message, Infinity), undefined, { cause });
+  }
+}
+
+/** Returns undefined if this machine is a node whose writable paths the user cannot find out. */
+async function writersOnNode(
+  paths: readonly IdentifiedPath[],
+  { options, api, io }: Inquiry,
+): Promise<PathWriters[] | undefined> {
+  const access = dataAccess(options.dataDir);
+  if (access !== "closed") {
+    const writable = access === "open" ? await writablePathsOf(options.dataDir) : [];
+    return paths.map((each) => writersOf(each, writable));
+  }
+  if (api === undefined || !isOnNode({ options, io })) return undefined;
+  const { CoverService } = await import("../../../../proto/gen/hypercore/v1/cover_pb.ts");
+  try {
+    return (await api.client(CoverService).findWriters({ paths: [...paths] })).writers;
+  } catch (error) {
+    if (ConnectError.from(error).code === Code.Unimplemented) return undefined;
+    return api.failure("Cannot find out whether workloads can write the project's files")(error);
+  }
+}
+
+/** Tells whether this machine has a data directory, and whether the user can read it. */
+function dataAccess(dataDir: string): "absent" | "open" | "closed" {
+  try {
+    Array.from(Deno.readDirSync(dataDir));
+    return "open";
+  } catch (error) {
+    return error instanceof Deno.errors.NotFound ? "absent" : "closed";
+  }
+}
+
+function readCheckouts(io: Io): WritablePath[] {
+  const file = checkoutsFile(io);
+  try {
+    return file === undefined ? [] : JSON.parse(io.readTextFile(file));
+  } catch (error) {
+    // Without access to the file, the user cannot have stored a checkout in it.
+    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied) return [];
+    throw new CommandError(`Cannot read "${file}": ${printable(fileProblem(error))}`, undefined, {
+      cause: error,
+    });
+  }
+}
+
+function checkoutsFile(io: Io): string | undefined {
+  const state = stateFolder(io);
+  return state && `${state}/checkouts.json`;
+}
+
+/** Returns an absolute path and the directories above it, from the inside out. */
+function withParents(path: string): string[] {
+  return path === "/" ? [path] : [path, ...withParents(dirname(path))];
+}

@@ -1,0 +1,19 @@
+import { Allowlist } from "./allowlist.ts";
+import { CoverStore, locationOf } from "./covers/cover_store.ts";
+import { type WritablePath, WriteHistory } from "./write_history.ts";
+
+/**
+ * Returns every path of a node that a workload can write now, or could write earlier. A workload gets a host path only through the
+ * allowlist or a managed directory, so the list depends on no application, and needs no running agent.
+ */
+export async function writablePathsOf(dataDir: string): Promise<WritablePath[]> {
+  // An entry enters the history before it leaves the allowlist, so this order of reading misses none.
+  const allowed = new Allowlist({ dataDir }).writablePaths();
+  const managed = (await new CoverStore(dataDir).list()).filter(({ isTaken }) => isTaken);
+  const volumes = [`${await Deno.realPath(dataDir)}/volumes`, ...managed.map(locationOf)];
+  return [
+    ...allowed,
+    ...volumes.map((path) => ({ path, fileId: "", hasUnknownWriters: true })),
+    ...new WriteHistory(dataDir).list(),
+  ];
+}
