@@ -14,7 +14,7 @@ import { ADDRESS, failWithLogs, untilProtected, WEB_USER } from "../../e2e/site/
 import { isWhole, joinAddress, step } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { Author, UPLOAD_AT_RISK_MS } from "./author.ts";
-import { Machine } from "./machine.ts";
+import { Machine } from "../../e2e/support/machine.ts";
 import { installWordPress } from "./project.ts";
 import { FILES, prepareDocker, PROJECTS } from "./three_projects.ts";
 
@@ -90,8 +90,9 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   await using owned = new AsyncDisposableStack();
   const office = owned.adopt(await makeStateDir("hc-site-"), (dir) => Deno.remove(dir, { recursive: true }));
   const lan = owned.use(await TestLan.create(4)), machines: Machine[] = [];
+  const flags = [`--floating-address=${ADDRESS}`, "--failback-after=5s"];
   for (let index = 0; index < 3; index++) {
-    machines.push(owned.use(await Machine.create({ lan, index, office })));
+    machines.push(owned.use(await Machine.create({ lan, index, office, flags })));
     await machines[index].boot();
   }
   const [n1, n2, n3] = machines, agents = () => machines.map(({ agent }) => agent);

@@ -3,9 +3,9 @@ import { DiskNode } from "../../support/disk_node.ts";
 import { downloadDocker, TestDocker } from "../../support/docker.ts";
 import { TestLan } from "../../support/lan.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
-import { ADDRESS, boot } from "../../e2e/site/machines.ts";
-import { invocation } from "../../e2e/support/deno_args.ts";
-import type { LiveAgent, Outcome } from "../../e2e/support/live_agent.ts";
+import { boot } from "../site/machines.ts";
+import { invocation } from "./deno_args.ts";
+import type { LiveAgent, Outcome } from "./live_agent.ts";
 
 const DISK_BYTES = 16 * 2 ** 30;
 
@@ -15,6 +15,8 @@ interface MachineOptions {
   index: number;
   /** A folder that outlives all machines. It gets their logs, and scripts know it as $OFFICE. */
   office: string;
+  /** Additional flags of the agent. */
+  flags: readonly string[];
 }
 
 /** A node with its own disk and /srv, on which root has `hypercore` and `docker`. */
@@ -38,11 +40,7 @@ export class Machine implements AsyncDisposable {
       logFile: `${office}/${name}.log`,
       isUrgent: true,
       wrapper: ["env", `PATH=${searchPath}`],
-      flags: [
-        `--cluster-bind-addr=${TestLan.address(index)}:7946`,
-        `--floating-address=${ADDRESS}`,
-        "--failback-after=5s",
-      ],
+      flags: [`--cluster-bind-addr=${TestLan.address(index)}:7946`, ...options.flags],
     });
     return new Machine(node, { ...options, searchPath });
   }

@@ -1,0 +1,96 @@
+// The service of the model-based test. It keeps one row per line in /data/rows. VERSION is 1 or 2.
+//
+//   ledger serve NAME   locks the data, and serves HTTP: "GET /ROW" stores a row, and each response has the version and all rows
+//   ledger job ROW      stores a row without the lock, as a client of a database would
+//   ledger check        succeeds once the server listens
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/socket.h>
+#include <sys/time.h>
+#include <unistd.h>
+
+static char rows[1 << 20];
+
+static int must(int result, const char *what) {
+  if (result >= 0) return result;
+  perror(what);
+  exit(1);
+}
+
+static void load(void) {
+  int file = must(open("/data/rows", O_RDONLY | O_CREAT, 0644), "open");
+  rows[must(read(file, rows, sizeof rows - 1), "read")] = 0;
+  close(file);
+}
+
+// The row is durable when this returns. The first line break ends a row that a power cut has torn.
+static void store(const char *row) {
+  char line[128];
+  int file = must(open("/data/rows", O_WRONLY | O_APPEND | O_CREAT, 0644), "open");
+  must(write(file, line, snprintf(line, sizeof line, "\n%s\n", row)), "write");
+  must(fsync(file), "fsync");
+  close(file);
+  int directory = must(open("/data", O_RDONLY), "open");
+  must(fsync(directory), "fsync");
+  close(directory);
+}
+
+// Version 2 migrates the data. Version 1 cannot handle migrated data, and leaves evidence that it has tried.
+static void migrate(void) {
+  load();
+  int is_migrated = strstr(rows, "\nmigrated\n") != NULL;
+  if (VERSION == 2 && !is_migrated) store("migrated");
+  if (VERSION == 1 && is_migrated) store("downgraded");
+}
+
+static void respond(int client) {
+  char request[1024] = "", row[64];
+  struct timeval timeout = {.tv_sec = 1};
+  setsockopt(client, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+  for (int size = 0, count; !strstr(request, "\r\n\r\n"); size += count) {
+    count = read(client, request + size, sizeof request - 1 - size);
+    if (count <= 0) return;
+  }
+  if (sscanf(request, "GET /%63[a-z0-9-]", row) == 1) store(row);
+  load();
+  dprintf(client, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %zu\r\n\r\n%d\n%s", strlen(rows) + 2, VERSION, rows);
+}
+
+// Like a database, the server takes a moment to shut down, and holds its lock meanwhile.
+static void stop(int signal) {
+  usleep(300000);
+  _exit(0);
+}
+
+int main(int argc, char **argv) {
+  struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(8080)};
+  int listener = must(socket(AF_INET, SOCK_STREAM, 0), "socket");
+  if (!strcmp(argv[1], "check")) return connect(listener, (void *)&address, sizeof address) != 0;
+  if (!strcmp(argv[1], "job")) {
+    migrate();
+    store(argv[2]);
+    return 0;
+  }
+  signal(SIGTERM, stop);
+  signal(SIGPIPE, SIG_IGN);
+  int lock = must(open("/data/lock", O_RDWR | O_CREAT, 0644), "open");
+  if (flock(lock, LOCK_EX | LOCK_NB) != 0) {
+    store("second-writer");
+    must(flock(lock, LOCK_EX), "flock");
+  }
+  migrate();
+  setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+  must(bind(listener, (void *)&address, sizeof address), "bind");
+  must(listen(listener, 64), "listen");
+  for (;;) {
+    int client = must(accept(listener, NULL, NULL), "accept");
+    respond(client);
+    close(client);
+  }
+}

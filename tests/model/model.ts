@@ -1,0 +1,342 @@
+/**
+ * What an owner expects of a project and its data after each command. This module is pure. See docs/development/model-test.md.
+ *
+ * @module
+ */
+
+/** The three services: `db` has a named volume, `web` has a writable directory, and `mail` is in a profile and has a named volume. */
+export const ROLES = ["db", "web", "mail"] as const;
+export type Role = typeof ROLES[number];
+
+/** How the project is deployed. `copied` sends a copy of the directory, as a laptop does; the others mount the directory. */
+export const SETUPS = ["mirrored", "backed-up", "plain", "copied"] as const;
+export type Setup = typeof SETUPS[number];
+
+/** What a Compose file says. */
+export interface Definition {
+  /** Image version of `db`. The other services always have version 1. */
+  version: 1 | 2;
+  /** Number of edits of a setting. */
+  edits: number;
+  /** Whether the service `web` has its second name. */
+  isServiceRenamed: boolean;
+  /** Whether the writable directory has its second name. */
+  isDirectoryRenamed: boolean;
+}
+
+/** The rows of each service. A service has no entry while its volume does not exist. */
+export type Data = Partial<Record<Role, string[]>>;
+
+export interface RestorePoint {
+  data: Data;
+  file: Definition;
+  /** Version of `db` that was deployed. */
+  version: 1 | 2;
+}
+
+export interface Model {
+  setup: Setup;
+  /** What is in charge of the data. */
+  place: "nowhere" | "cluster" | "docker";
+  file: Definition;
+  /** What runs, or ran last. */
+  deployed: Definition;
+  /** What `rollback` returns to; absent if the model cannot tell. */
+  previous?: Definition;
+  /** Whether `update` is the reason why the file has another image than the service. */
+  isUpdated: boolean;
+  /** The deployed services. With `unknown`, both a running and a stopped service are right. */
+  services: Partial<Record<Role, "running" | "stopped" | "unknown">>;
+  data: Data;
+  points: RestorePoint[];
+}
+
+export interface Command {
+  /** Relative frequency in random sequences. */
+  weight: number;
+  isPossible(model: Model): boolean;
+  /** Changes a model as the owner's edits before the command do. */
+  edit?(model: Model): void;
+  /** Changes a model as the command does when it succeeds. */
+  apply(model: Model): void;
+  /** Whether the command saves, replaces or deletes rows, so that a concurrent write would have no single right outcome. */
+  needsQuiet?: true;
+  /** Typical number of the agent's syncs. Only commands that can be repeated have it, and only those are interrupted. */
+  syncs?: number;
+}
+
+/** The rows that ledger.c writes by itself. */
+export const [MIGRATED, DOWNGRADED, SECOND_WRITER] = ["migrated", "downgraded", "second-writer"];
+/** The row that `run` writes. */
+export const JOB_ROW = "job";
+
+const isInCluster = ({ place }: Model) => place === "cluster";
+const isDeployed = (model: Model) => isInCluster(model) && model.services.db !== undefined;
+const isDown = (model: Model) => isInCluster(model) && model.services.db === undefined;
+const isRunning = (model: Model) =>
+  isDeployed(model) && Object.values(model.services).every((state) => state === "running");
+const isManaged = ({ setup }: Model) => setup === "mirrored" || setup === "backed-up";
+const isFileDeployed = ({ file, deployed }: Model) => JSON.stringify(file) === JSON.stringify(deployed);
+const canCheckOut = (model: Model) => isInCluster(model) && isManaged(model);
+
+/** Returns an `up` that follows an edit. */
+function upAfter(edit: (file: Definition) => void, isPossible = isInCluster): Command {
+  return { weight: 3, isPossible, edit: ({ file }) => edit(file), apply: up, syncs: 20 };
+}
+
+/** Returns a `restore` of the newest (-1) or the oldest (0) restore point. */
+function restoreOf(index: number): Command {
+  return {
+    weight: 8,
+    isPossible: (model) => isInCluster(model) && model.points.length > index + 1 && model.points.length > 0,
+    apply: (model) => restore(model, model.points.at(index)!),
+    needsQuiet: true,
+    syncs: 60,
+  };
+}
+
+/** Returns a `volume remove` of a volume that no service uses. */
+function removalOf(role: Role): Command {
+  return {
+    weight: 3,
+    isPossible: (model) => isInCluster(model) && !model.services[role] && model.data[role] !== undefined,
+    apply: ({ data }) => void delete data[role],
+    needsQuiet: true,
+  };
+}
+
+const TABLE = {
+  "compose-up": {
+    weight: 12,
+    isPossible: ({ place }) => place === "nowhere",
+    apply(model) {
+      model.place = "docker";
+      start(model, ["db", "web"]);
+    },
+  },
+  "compose-up-profile": {
+    weight: 3,
+    isPossible: ({ place, services }) => place !== "cluster" && services.mail !== "running",
+    apply(model) {
+      model.place = "docker";
+      start(model, ROLES);
+    },
+  },
+  "from-docker": { weight: 20, isPossible: ({ place }) => place === "docker", apply: fromDocker, syncs: 80 },
+  "to-docker": {
+    weight: 3,
+    isPossible: (model) => isInCluster(model) && isFileDeployed(model) && model.data.db !== undefined,
+    apply(model) {
+      const { mail } = model.services;
+      Object.assign(model, { place: "docker", points: [], previous: undefined, isUpdated: false });
+      model.services = model.data.mail ? { mail: "unknown" } : {};
+      start(model, mail === "running" ? ROLES : ["db", "web"]);
+    },
+    syncs: 30,
+  },
+  "up": { weight: 6, isPossible: ({ place }) => place !== "docker", apply: up, syncs: 40 },
+  "up-profile": {
+    weight: 6,
+    isPossible: ({ place }) => place !== "docker",
+    apply(model) {
+      up(model);
+      if (model.services.mail === undefined) model.previous = undefined;
+      start(model, ["mail"]);
+    },
+    syncs: 40,
+  },
+  "edit-setting": upAfter((file) => file.edits++),
+  "edit-image": upAfter((file) => file.version = otherVersion(file)),
+  "rename-directory": { ...upAfter(renameDirectory), weight: 1 },
+  "rename-service": { ...upAfter(renameService, canRenameService), weight: 1 },
+  "rename-both": upAfter((file) => {
+    renameService(file);
+    renameDirectory(file);
+  }, canRenameService),
+  "new-clone": upAfter(() => {}, (model) => isInCluster(model) && model.setup === "copied"),
+  "stop": {
+    weight: 2,
+    isPossible: isDeployed,
+    apply({ services }) {
+      for (const role of ROLES) services[role] &&= "stopped";
+    },
+    syncs: 6,
+  },
+  "down": { weight: 4, isPossible: isDeployed, apply: down, syncs: 15 },
+  "down-v": {
+    weight: 3,
+    isPossible: isDeployed,
+    apply(model) {
+      delete model.data.db;
+      if (model.services.mail) delete model.data.mail;
+      down(model);
+    },
+    needsQuiet: true,
+    syncs: 20,
+  },
+  "update": {
+    weight: 3,
+    isPossible: isRunning,
+    apply(model) {
+      model.previous = model.deployed;
+      model.deployed = { ...model.deployed, version: otherVersion(model.deployed) };
+      model.isUpdated = true;
+      open(model, "db");
+    },
+    syncs: 15,
+  },
+  "run": {
+    weight: 4,
+    // In both cases the job must have the service's version.
+    isPossible: (model) => isDeployed(model) && (model.isUpdated || isFileDeployed(model)),
+    apply(model) {
+      open(model, "db");
+      addRow(model, "db", JOB_ROW);
+    },
+  },
+  "rollback": {
+    weight: 6,
+    isPossible: (model) => isRunning(model) && model.previous !== undefined,
+    apply(model) {
+      Object.assign(model, { deployed: model.previous, previous: undefined, isUpdated: false });
+      open(model, "db");
+    },
+  },
+  "backup": {
+    weight: 8,
+    isPossible: (model) => isDeployed(model) && model.setup !== "plain",
+    apply({ data, file, deployed, services, points }) {
+      const saved = Object.fromEntries(
+        ROLES.filter((role) => services[role]).map((role) => [role, data[role]]),
+      );
+      points.push(structuredClone({ data: saved, file, version: deployed.version }));
+    },
+    needsQuiet: true,
+    syncs: 15,
+  },
+  "restore": restoreOf(-1),
+  "restore-oldest": restoreOf(0),
+  "remove-db-volume": removalOf("db"),
+  "remove-mail-volume": removalOf("mail"),
+  "purge": {
+    weight: 1,
+    isPossible: ({ place }) => place !== "nowhere",
+    apply: purge,
+    needsQuiet: true,
+    syncs: 30,
+  },
+  "checkout-renamed": { weight: 2, isPossible: canCheckOut, apply: forgetRevisions, syncs: 15 },
+  "checkout-elsewhere": { weight: 2, isPossible: canCheckOut, apply: forgetRevisions },
+  "home-reboots": { weight: 1, isPossible: isInCluster, apply() {} },
+  "other-node-reboots": { weight: 1, isPossible: isInCluster, apply() {} },
+  // The owner runs `checkout` and `up` on another node while the home node is dead.
+  "home-dies": {
+    weight: 3,
+    isPossible: (model) => model.setup === "mirrored" && (isDown(model) || isRunning(model)),
+    apply(model) {
+      up(model);
+      forgetRevisions(model);
+    },
+  },
+} satisfies Record<string, Command>;
+
+export type CommandName = keyof typeof TABLE;
+export const COMMANDS: Readonly<Record<CommandName, Command>> = TABLE;
+
+/** Returns the model of a project that has only its files. */
+export function newModel(setup: Setup): Model {
+  const file: Definition = { version: 1, edits: 0, isServiceRenamed: false, isDirectoryRenamed: false };
+  return {
+    setup,
+    place: "nowhere",
+    file,
+    deployed: { ...file },
+    isUpdated: false,
+    services: {},
+    data: {},
+    points: [],
+  };
+}
+
+/** Notes a confirmed write. */
+export function addRow({ data }: Model, role: Role, row: string): void {
+  data[role] = [...new Set([...data[role] ?? [], row])];
+}
+
+/** After an interrupted command, its repetition may or may not have created a further revision. */
+export function forgetRevisions(model: Model): void {
+  model.previous = undefined;
+}
+
+function up(model: Model): void {
+  const { file, deployed } = model;
+  const hasSameNames = file.isServiceRenamed === deployed.isServiceRenamed &&
+    file.isDirectoryRenamed === deployed.isDirectoryRenamed;
+  model.previous = isDeployed(model) && hasSameNames && !isFileDeployed(model) ? deployed : undefined;
+  model.place = "cluster";
+  start(model, ["db", "web"]);
+}
+
+function fromDocker(model: Model): void {
+  model.place = "cluster";
+  if (model.services.mail !== "running") delete model.services.mail;
+  start(model, ["db", "web"]);
+}
+
+/** Starts services as the Compose file defines them. */
+function start(model: Model, roles: readonly Role[]): void {
+  model.deployed = { ...model.file };
+  model.isUpdated = false;
+  for (const role of roles) {
+    model.services[role] = "running";
+    open(model, role);
+  }
+}
+
+/** Does what ledger.c does when it opens its data. */
+function open(model: Model, role: Role): void {
+  const rows = model.data[role] ??= [];
+  if (role !== "db") return;
+  if (model.deployed.version === 2) addRow(model, role, MIGRATED);
+  else if (rows.includes(MIGRATED)) addRow(model, role, DOWNGRADED);
+}
+
+function down(model: Model): void {
+  model.services = {};
+  model.previous = undefined;
+}
+
+function restore(model: Model, point: RestorePoint): void {
+  const { services, deployed } = model;
+  Object.assign(model.data, structuredClone(point.data));
+  model.isUpdated = false;
+  if (services.db && deployed.version !== point.version) services.db = "stopped";
+  if (!isManaged(model)) return;
+  // A managed directory goes back as a whole, with its Compose file. The path that `web` mounts can then be missing.
+  model.file = { ...point.file };
+  if (services.web && deployed.isDirectoryRenamed !== point.file.isDirectoryRenamed) services.web = "unknown";
+}
+
+function purge(model: Model): void {
+  if (model.place === "docker") return;
+  // A plain directory belongs to the owner, and stays.
+  const data = model.setup === "plain" ? { web: model.data.web } : {};
+  Object.assign(model, { ...newModel(model.setup), file: model.file, data, previous: undefined });
+}
+
+/** A copied directory belongs to the mount of one service, so a service with another name would get a new copy. */
+function canRenameService(model: Model): boolean {
+  return isInCluster(model) && model.setup !== "copied";
+}
+
+function renameService(file: Definition): void {
+  file.isServiceRenamed = !file.isServiceRenamed;
+}
+
+function renameDirectory(file: Definition): void {
+  file.isDirectoryRenamed = !file.isDirectoryRenamed;
+}
+
+function otherVersion({ version }: Definition): 1 | 2 {
+  return version === 1 ? 2 : 1;
+}

@@ -1,0 +1,394 @@
+import { existsSync, readdirSync } from "node:fs";
+import { basename } from "node:path";
+import { sleep } from "../../runtime/lib/async.ts";
+import type { Machine } from "../e2e/support/machine.ts";
+import { until } from "../support/until.ts";
+import { type Advice, adviceIn } from "./advice.ts";
+import type { ModelCluster } from "./cluster.ts";
+import {
+  type CommandName,
+  COMMANDS,
+  forgetRevisions,
+  JOB_ROW,
+  type Model,
+  newModel,
+  type Setup,
+} from "./model.ts";
+import { composeFile, directoryOf, type Identity } from "./project.ts";
+import type { Step } from "./sequence.ts";
+import { Violation } from "./violation.ts";
+import { Visitor } from "./visitor.ts";
+
+/** Flags of the first `up` in the cluster. */
+const SETUP_FLAGS: Record<Setup, string> = {
+  "mirrored": "--copies 2 --backup every=24h",
+  "backed-up": "--backup every=24h",
+  "plain": "",
+  "copied": "--no-in-place --backup every=24h",
+};
+/** Number of rejections of one command after which its advice counts as leading nowhere. */
+const MAX_REJECTIONS = 4;
+/** Time for which the owner waits when a message says so, milliseconds. */
+const WAIT_MS = 10_000;
+
+interface Result {
+  code: number;
+  output: string;
+}
+
+/** Root on the project's home node. Takes the steps of one sequence on the command line, and keeps the model up to date. */
+export class Owner {
+  readonly model: Model;
+  readonly #visitor: Visitor;
+  #home: Machine;
+  #dir: string;
+  /** For each restore point of the model, a time at which it was the newest. */
+  #backupTimes: string[] = [];
+  #directoryCount = 0;
+  /** The interruption that the current step still has to suffer. */
+  #kill: Step["kill"];
+
+  constructor(
+    private readonly cluster: ModelCluster,
+    private readonly options: { setup: Setup; identity: Identity; log: (text: string) => void },
+  ) {
+    this.model = newModel(options.setup);
+    this.#home = cluster.machines[0];
+    this.#dir = `/srv/${this.#name}`;
+    this.#visitor = new Visitor(options.identity, this.model, () => this.#home.agent.host);
+  }
+
+  /** Takes a step, checks its outcome, and writes new rows. Throws a {@linkcode Violation}. */
+  async take({ name, kill }: Step): Promise<void> {
+    const command = COMMANDS[name];
+    const directory = directoryOf(this.model.file);
+    command.edit?.(this.model);
+    if (directory !== directoryOf(this.model.file)) {
+      await this.#must(`mv ${directory} ${directoryOf(this.model.file)}`);
+    }
+    if (command.edit || this.model.place === "nowhere") await this.#writeProject();
+    this.#kill = kill;
+    await (command.needsQuiet ? this.#act(name) : this.#visitor.whileWriting(() => this.#act(name)));
+    command.apply(this.model);
+    if (kill !== undefined) forgetRevisions(this.model);
+    await this.#visitor.check();
+    await this.#visitor.write();
+  }
+
+  /** Removes the project as far as the build under test can, also after a violation. */
+  async cleanUp(): Promise<void> {
+    const name = this.#name;
+    await this.#home.attempt(
+      `docker compose -p ${name} --profile mail down --volumes --timeout 0 || true
+      hypercore remove --purge ${name} --yes || hypercore down --volumes ${name}`,
+    );
+  }
+
+  get #name(): string {
+    return this.options.identity.name;
+  }
+
+  /** The start of a command line for the project. */
+  get #hypercore(): string {
+    return basename(this.#dir) === this.#name ? "hypercore" : `hypercore -p ${this.#name}`;
+  }
+
+  async #act(name: CommandName): Promise<void> {
+    const hypercore = this.#hypercore;
+    switch (name) {
+      case "compose-up":
+      case "compose-up-profile":
+        await this.cluster.provideDocker(this.#home);
+        return void await this.#must(
+          `docker compose -p ${this.#name} ${name === "compose-up" ? "" : "--profile mail "}up --detach`,
+        );
+      case "from-docker":
+        return await this.#up(
+          `--from-docker${this.model.services.mail === "running" ? " --profile mail" : ""}`,
+        );
+      case "to-docker":
+        return await this.#toDocker();
+      case "up-profile":
+        return await this.#up("--profile mail");
+      case "new-clone":
+        this.#dir = `/srv/${this.#name}-${++this.#directoryCount}/${this.#name}`;
+        await this.#writeProject();
+        return await this.#up();
+      case "up":
+      case "edit-setting":
+      case "edit-image":
+      case "rename-directory":
+      case "rename-service":
+      case "rename-both":
+        return await this.#up();
+      case "stop":
+      case "down":
+      case "down-v": {
+        const profile = this.model.services.mail ? " --profile mail" : "";
+        const verb =
+          { "stop": "stop", "down": "down --remove-orphans", "down-v": "down --remove-orphans -v" }[name];
+        // A restore can leave a service running that the Compose file no longer has.
+        const target = name === "stop" ? ` ${this.#name}` : "";
+        return void await this.#insist(`${hypercore}${profile} ${verb}${target}`, name);
+      }
+      case "update":
+        return void await this.#insist(
+          `hypercore update ${this.#name}/db --image ledger:${3 - this.model.deployed.version}`,
+        );
+      case "run":
+        return void await this.#insist(`${hypercore} run --rm --yes db job ${JOB_ROW}`);
+      case "rollback":
+        return void await this.#insist(`hypercore rollback ${this.#name}`);
+      case "backup":
+        await this.#insist(`hypercore backup ${this.#name}`);
+        this.#backupTimes = [
+          ...this.#backupTimes.slice(0, this.model.points.length),
+          new Date().toISOString(),
+        ];
+        return;
+      case "restore":
+      case "restore-oldest": {
+        const time = this.#backupTimes.at(name === "restore" ? -1 : 0);
+        return void await this.#insist(`hypercore restore ${this.#name} --yes --at ${time}`);
+      }
+      case "remove-db-volume":
+        return void await this.#insist(`hypercore volume remove ${this.#name}_data`);
+      case "remove-mail-volume":
+        return void await this.#insist(`hypercore volume remove ${this.#name}_mail`);
+      case "purge":
+        return await this.#purge();
+      case "checkout-renamed":
+        return await this.#checkOut(this.#home, "renamed");
+      case "checkout-elsewhere":
+        return await this.#checkOut(this.#nextMachine(), this.#name);
+      case "home-reboots":
+        return await this.#rebootHome();
+      case "other-node-reboots":
+        await this.#prepareForPowerCut();
+        return await this.cluster.withoutPower(this.#nextMachine(), () => Promise.resolve()).then(() =>
+          this.#untilInSync()
+        );
+      case "home-dies":
+        await this.#prepareForPowerCut();
+        return await this.#withoutHome(async () => {
+          await this.#checkOut(this.#home, this.#name);
+          await this.#up();
+        });
+    }
+  }
+
+  async #up(flags = ""): Promise<void> {
+    const setupFlags = this.model.place === "cluster" ? "" : SETUP_FLAGS[this.model.setup];
+    const line = `${this.#hypercore} up --yes --remove-orphans ${flags} ${setupFlags}`;
+    await this.#insist(
+      line.replaceAll(/ +/g, " ").trim(),
+      flags.includes("--from-docker") ? "from-docker" : undefined,
+    );
+  }
+
+  async #toDocker(): Promise<void> {
+    await this.cluster.provideDocker(this.#home);
+    const output = await this.#insist(`${this.#hypercore} down --to-docker --yes`, "to-docker");
+    const start = /"((?:cd \S+ && )?docker compose [^"]*up [^"]*)"/.exec(output)?.[1];
+    // After an interruption, the migration can complete in the background, and then starts the project itself.
+    if (start !== undefined) await this.#must(start);
+  }
+
+  async #purge(): Promise<void> {
+    const name = this.#name;
+    await this.#insist(`hypercore remove --purge ${name} --yes`, "purge");
+    const lists = await this.#must("hypercore apps; hypercore volume list", "/");
+    if (lists.includes(name)) throw new Violation("expected data", "the purged application is still listed");
+  }
+
+  async #checkOut(machine: Machine, directoryName: string): Promise<void> {
+    const dir = `/srv/${this.#name}-${++this.#directoryCount}/${directoryName}`;
+    this.#home = machine;
+    this.#dir = "/";
+    await this.#insist(`hypercore checkout ${this.#name} ${dir}`);
+    this.#dir = dir;
+  }
+
+  async #rebootHome(): Promise<void> {
+    const home = this.#home;
+    await this.#prepareForPowerCut();
+    await this.#withoutHome(async () => {
+      if (this.model.setup === "mirrored") await this.#visitor.untilServed();
+    });
+    this.#home = home;
+    await until("", async () => (await home.attempt(`cat ${this.#dir}/compose.yaml`)).code === 0).catch(
+      () => {
+        throw new Violation("working site", "the project's directory does not return to its home node");
+      },
+    );
+    await this.#untilInSync();
+  }
+
+  /** Cuts the power of the home node, and runs `meanwhile` on the next node. */
+  async #withoutHome(meanwhile: () => Promise<void>): Promise<void> {
+    const dead = this.#home;
+    const { name } = dead.agent;
+    this.#home = this.#nextMachine();
+    this.options.log(`# ${name} loses its power`);
+    await this.cluster.withoutPower(dead, async () => {
+      await this.#untilListed(
+        "members",
+        (members: { name: string; status: string }[]) =>
+          members.some((each) => each.name === name && each.status === "failed"),
+      );
+      await meanwhile();
+    });
+    this.options.log(`# ${name} is back`);
+  }
+
+  /** A power cut may lose the owner's unsynced edits, and an application without a mirror in sync cannot fail over. */
+  async #prepareForPowerCut(): Promise<void> {
+    await this.#must("sync --file-system . /srv");
+    await this.#untilInSync();
+  }
+
+  async #untilInSync(): Promise<void> {
+    if (this.model.setup !== "mirrored") return;
+    await this.#untilListed(
+      "volume list",
+      (volumes: { name: string; copies?: { state: string }[] }[]) =>
+        volumes.filter(({ name }) => name.startsWith(this.#name) && !/-\d{8}-\d{6}/.test(name))
+          .every(({ copies = [] }) =>
+            copies.length !== 1 && copies.every(({ state }) => state === "in sync")
+          ),
+    );
+  }
+
+  /** Waits until the JSON output of a command satisfies a condition. */
+  async #untilListed<T>(command: string, holds: (list: T) => boolean): Promise<void> {
+    let text = "";
+    await until("", async () => {
+      const { code, out } = await this.#home.agent.cli([...command.split(" "), "--json"]);
+      text = out;
+      return code === 0 && holds(JSON.parse(out));
+    }).catch(() => {
+      throw new Violation("working site", `"${command}" does not settle`, text);
+    });
+  }
+
+  #nextMachine(): Machine {
+    const { machines } = this.cluster;
+    return machines[(machines.indexOf(this.#home) + 1) % machines.length];
+  }
+
+  async #writeProject(): Promise<void> {
+    const { file } = this.model;
+    const text = composeFile(this.options.identity, file);
+    await this.#home.run(
+      `mkdir -p ${this.#dir}/${directoryOf(file)}; echo '${text}' >${this.#dir}/compose.yaml`,
+    );
+    this.options.log(`# compose.yaml has ${JSON.stringify(file)}`);
+  }
+
+  /**
+   * Runs a command until it succeeds: repeats it after an interruption, and follows the advice of each rejection. Returns its output.
+   * `name` is given for a command that may be rejected merely because its interrupted attempt has done the work.
+   */
+  async #insist(line: string, name?: CommandName): Promise<string> {
+    const wasInterrupted = this.#kill !== undefined;
+    if (wasInterrupted) {
+      const { code, output } = await this.#runInterrupted(line);
+      if (code === 0) return output;
+      await this.#untilSettled();
+    }
+    for (let rejections = 1;; rejections++) {
+      const { code, output } = await this.#run(line);
+      if (code === 0) return output;
+      if (wasInterrupted && name !== undefined && await this.#isDone(name)) return output;
+      const advice = adviceIn(output, line).find((each) => this.#keepsData(each));
+      if (advice === undefined) {
+        throw new Violation("working site", "a rejection has no advice that keeps the data");
+      }
+      if (rejections === MAX_REJECTIONS) throw new Violation("working site", "the advice leads nowhere");
+      line = await this.#follow(advice, line);
+    }
+  }
+
+  /** Docker has the current data only while it is in charge. */
+  #keepsData(advice: Advice): boolean {
+    const text = advice.kind === "flag" ? advice.flag : advice.kind === "command" ? advice.line : "";
+    return !text.includes(this.model.place === "docker" ? "--no-from-docker" : "--from-docker");
+  }
+
+  /** Returns the command line to try next. */
+  async #follow(advice: Advice, line: string): Promise<string> {
+    switch (advice.kind) {
+      case "flag":
+        return line.replace(
+          / (run|up|down|restore|rollback|remove|update|checkout|backup|stop)\b/,
+          `$& ${advice.flag}`,
+        );
+      case "command":
+        await this.#run(advice.line);
+        return line;
+      case "image":
+        this.model.file.version = advice.version;
+        await this.#writeProject();
+        return line;
+      case "wait":
+        await sleep(WAIT_MS);
+        return line;
+    }
+  }
+
+  /** Reports whether the site is already as the command would leave it. */
+  async #isDone(name: CommandName): Promise<boolean> {
+    const isListed = (await this.#must("hypercore apps", "/")).includes(this.#name);
+    return isListed === (name === "from-docker");
+  }
+
+  async #runInterrupted(line: string): Promise<Result> {
+    const { victim, after } = this.#kill!;
+    this.#kill = undefined;
+    if (victim === "client") {
+      return await this.#run(
+        `bash -c 'exec 3< <(exec ${line} 2>&1); head -n ${after} <&3; kill -KILL $!; wait $!'`,
+      );
+    }
+    const { result, counted } = await this.cluster.withKilledAgent(this.#home, {
+      syncs: after,
+      action: () => this.#run(line),
+    });
+    this.options.log(
+      `# the agent ${counted === after ? "was killed after" : "has survived with"} ${counted} syncs`,
+    );
+    return result;
+  }
+
+  /** Waits until the cluster and the cleanup process have finished what an interrupted command has begun. */
+  async #untilSettled(): Promise<void> {
+    const journals = `${this.#home.agent.dataDir}/deployments`;
+    const isOpen = (file: string) => file.startsWith(this.#name) && file.endsWith(".json");
+    await until("", () => !existsSync(journals) || !readdirSync(journals).some(isOpen)).catch(() => {
+      throw new Violation("working site", "the cleanup after an interrupted command does not end");
+    });
+    await this.#untilListed(
+      "apps",
+      (applications: { name: string; status: string }[]) =>
+        !applications.some(({ name, status }) =>
+          name === this.#name && /rolling|removing|restoring/.test(status)
+        ),
+    );
+  }
+
+  async #must(line: string, dir = this.#dir): Promise<string> {
+    const { code, output } = await this.#run(line, dir);
+    if (code !== 0) throw new Violation("working site", `"${line.split(" ")[0]}" fails`);
+    return output;
+  }
+
+  async #run(line: string, dir = this.#dir): Promise<Result> {
+    const { agent } = this.#home;
+    const beganMs = performance.now();
+    this.options.log(`${agent.name}:${dir}$ ${line}`);
+    // A purge removes a managed directory.
+    const { code, out } = await this.#home.attempt(`exec 2>&1; cd ${dir} || cd /; ${line}`);
+    this.options.log(`${out}[exit code ${code} after ${Math.round(performance.now() - beganMs)} ms]`);
+    return { code, output: out };
+  }
+}

@@ -1,0 +1,42 @@
+/** The Compose file of the model-based test. */
+import { type Definition, type Role, ROLES } from "./model.ts";
+
+/** What tells the projects on one cluster apart. */
+export interface Identity {
+  name: string;
+  /** The first of four published ports. */
+  firstPort: number;
+}
+
+/** Returns the Compose file, on one line. */
+export function composeFile(identity: Identity, definition: Definition): string {
+  const service = (role: Role, source: string) => ({
+    image: `ledger:${role === "db" ? definition.version : 1}`,
+    command: ["serve", `${identity.name}/${role}`],
+    ports: [`${portOf(role, identity, definition)}:8080`],
+    volumes: [`${source}:/data`],
+    restart: "unless-stopped",
+    healthcheck: {
+      test: ["CMD", "/ledger", "check"],
+      start_period: "1m",
+      start_interval: "200ms",
+      interval: "1h",
+    },
+  });
+  const services = {
+    db: { ...service("db", "data"), environment: { EDITS: `${definition.edits}` } },
+    [definition.isServiceRenamed ? "front" : "web"]: service("web", `./${directoryOf(definition)}`),
+    mail: { ...service("mail", "mail"), profiles: ["mail"] },
+  };
+  return JSON.stringify({ services, volumes: { data: {}, mail: {} } });
+}
+
+/** Returns the name of the writable directory. */
+export function directoryOf({ isDirectoryRenamed }: Definition): string {
+  return isDirectoryRenamed ? "files" : "uploads";
+}
+
+/** A renamed service gets another port, so that only its data can make it wait for its predecessor. */
+export function portOf(role: Role, { firstPort }: Identity, { isServiceRenamed }: Definition): number {
+  return firstPort + (role === "web" && isServiceRenamed ? ROLES.length : ROLES.indexOf(role));
+}

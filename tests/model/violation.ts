@@ -1,0 +1,11 @@
+/** A breach of one of the three rules in docs/development/model-test.md. */
+export class Violation extends Error {
+  /** What stays the same when the same fault occurs in another sequence. */
+  readonly kind: string;
+
+  constructor(rule: "one writer" | "expected data" | "working site", symptom: string, details?: string) {
+    const kind = `rule "${rule}": ${symptom}`;
+    super(details === undefined ? kind : `${kind}: ${details}`);
+    this.kind = kind;
+  }
+}
