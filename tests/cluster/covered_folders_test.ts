@@ -5,8 +5,8 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { until } from "../support/until.ts";
-import { startMountingNodes } from "./habits/mounting_nodes.ts";
-import { write } from "./habits/site.ts";
+import { startMountingNodes } from "./mounting_nodes.ts";
+import { write } from "../support/write_file.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 

@@ -9,7 +9,7 @@ import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { OffsiteSettingsSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { CoverStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
-import { startMountingNodes } from "./habits/mounting_nodes.ts";
+import { startMountingNodes } from "./mounting_nodes.ts";
 import { clientOf, untilRecordsAgree } from "./nodes.ts";
 
 const HEALTH = 'healthcheck: { test: [CMD, "true"], start_interval: 100ms }';

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { Receiver } from "../../agent/operations/alerts/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
-import { write } from "./habits/site.ts";
+import { write } from "../support/write_file.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
 
 /** What alone differs between the lines that one cause makes about the volumes and services of this test. */

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { MOUNT_KINDS } from "./habits/mount_kinds.ts";
-import { startMountingNodes } from "./habits/mounting_nodes.ts";
-import { Site, write } from "./habits/site.ts";
+import { startMountingNodes } from "./mounting_nodes.ts";
+import { DockerSite } from "./docker_site.ts";
+import { write } from "../support/write_file.ts";
 import { clientOf } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 
@@ -17,7 +17,7 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
     })
   ) {
     await step(`with a ${kind} folder`, async () => {
-      await using site = new Site(cluster, MOUNT_KINDS["a volume from Docker"]);
+      await using site = new DockerSite(cluster);
       using writers = new DisposableStack();
       const move = ["up", "--from-docker", "--yes", ...flags];
       const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
@@ -51,9 +51,16 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
     });
 
     await step(`with a ${kind} folder, after the last record was not stored`, async () => {
-      await using site = new Site(cluster, MOUNT_KINDS["a volume from Docker"]);
+      await using site = new DockerSite(cluster);
       const move = ["up", "--from-docker", "--yes", ...flags];
-      site.define({ volumes: ["data:/data", "./files:/files"] });
+      const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
+      const db = { image: `${site.name}:1`, healthcheck, volumes: ["data:/data", "./files:/files"] };
+      write(`${site.cwd}/compose.yaml`, JSON.stringify({ services: { db }, volumes: { data: {} } }));
+      const rowsAtStart: string[] = [];
+      cluster.onCreate.set(
+        db.image,
+        ({ source }) => rowsAtStart.push(Deno.readTextFileSync(`${source}/rows`)),
+      );
       write(`${site.cwd}/files/photo`, "before");
       const { records } = n1.running;
       const put = records.put.bind(records);
@@ -64,13 +71,15 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
         assert.equal((await site.run(...move)).code, 1);
       }
 
-      write(`${site.dir}/docker/rows`, site.marker = "written by Docker afterwards");
-      write(`${site.cwd}/files/photo`, site.marker);
+      const marker = "written by Docker afterwards";
+      write(`${site.dir}/docker/rows`, marker);
+      write(`${site.cwd}/files/photo`, marker);
       const second = await site.run(...move);
       assert.equal(second.code, 0, second.err);
       const copy = n1.running.volumeRecords.holders().find(({ name }) => name.startsWith(`${site.name}.`))!;
       const photo = `${n1.dataDir}/volumes/${copy.name}/data/${kind === "covered" ? "files/" : ""}photo`;
-      assert.equal(Deno.readTextFileSync(photo), site.marker);
+      assert.equal(Deno.readTextFileSync(photo), marker);
+      assert.deepEqual(rowsAtStart, [marker]);
     });
   }
 });

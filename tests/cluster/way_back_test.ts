@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { OpenShell, shell } from "../../runtime/covers/testing.ts";
-import { startMountingNodes } from "./habits/mounting_nodes.ts";
-import { write } from "./habits/site.ts";
+import { startMountingNodes } from "./mounting_nodes.ts";
+import { write } from "../support/write_file.ts";
 import { untilRecordsAgree } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 import { CoverStore } from "../../runtime/covers/cover_store.ts";

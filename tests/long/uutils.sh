@@ -11,7 +11,7 @@ paths=(
   agent/network/entry/
   agent/storage/backups/
   agent/operations/backup_files/
-  tests/cluster/habits/
+  tests/model/
   tests/e2e/site/
   tests/e2e/storage/
   tests/long/mirrors/

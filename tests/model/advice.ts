@@ -2,34 +2,33 @@
 
 /** Something that a message tells its reader to do before repeating the command. */
 export type Advice =
-  | { kind: "command"; line: string }
+  | { kind: "command"; line: string; node?: string }
   | { kind: "flag"; flag: string }
   | { kind: "image"; version: 1 | 2 }
-  | { kind: "wait" };
+  | { kind: "repeat" };
 
-const PATTERN = new RegExp(
-  [
-    /"(?<line>(?:hypercore|docker compose) [^"]+)"/,
-    /(?<=[ (])(?<flag>--[a-z-]+(?: \S+=\w+)?)/,
-    /[wW]rite "?\S*ledger:(?<version>[12])"? in/,
-    /try again|wait for|repeat (?:it|this|the)/,
-  ].map(({ source }) => source).join("|"),
-  "g",
-);
+/** A quoted text with the node on which to run it, or a flag outside of quotes. */
+const PART = /"(?<quoted>[^"]*)"(?: as root on (?<node>n\d))?|(?<=[ (])(?<flag>--[a-z-]+(?: \S+=\w+)?)/g;
+const COMMAND = /^(hypercore|docker compose) /;
+const IMAGE = /[wW]rite "?\S*ledger:([12])"? in/;
+const REPEAT = /again|[wW]ait|[rR]epeat/;
 /** Advice that gives up data, only shows something, or has a placeholder. */
 const NOT_FOLLOWED =
-  /=switch|node lost|--lost|--purge|--verbose|--dry-run|--help|hypercore (apps|check|logs|events|backups|volume list)\b|\b[A-Z]{3,}\b/;
+  /=switch|node lost|--(lost|verbose|dry-run|help)|hypercore (apps|check|logs|events|backups|volume list)\b|\b[A-Z]{3,}\b/;
 
-/** Returns the advice in an error message, in its order. `command` is the rejected command line. */
+/** Returns the advice in the error at the end of `output`, in the order in which to try it. `command` is the rejected command line. */
 export function adviceIn(output: string, command: string): Advice[] {
-  const error = output.slice(Math.max(0, output.search(/^hypercore: /m)));
-  return [...error.matchAll(PATTERN)].filter(([text]) => !NOT_FOLLOWED.test(text)).flatMap(
-    ({ groups }): Advice[] => {
-      const { line, flag, version } = groups!;
-      if (line !== undefined) return [{ kind: "command", line }];
-      if (flag !== undefined) return command.includes(flag) ? [] : [{ kind: "flag", flag }];
-      if (version !== undefined) return [{ kind: "image", version: version === "1" ? 1 : 2 }];
-      return [{ kind: "wait" }];
-    },
-  );
+  const start = output.search(/^hypercore: /m);
+  const error = start === -1 ? output.trimEnd().split("\n").at(-1)! : output.slice(start);
+  const advice: Advice[] = [];
+  const version = IMAGE.exec(error)?.[1];
+  if (version !== undefined) advice.push({ kind: "image", version: version === "1" ? 1 : 2 });
+  for (const { 0: text, groups } of error.matchAll(PART)) {
+    const { quoted = "", node, flag } = groups!;
+    if (NOT_FOLLOWED.test(text) || (text.includes("--purge") && !command.includes("--purge"))) continue;
+    if (COMMAND.test(quoted)) advice.push({ kind: "command", line: quoted, node });
+    if (flag !== undefined && !command.includes(flag)) advice.push({ kind: "flag", flag });
+  }
+  if (REPEAT.test(error)) advice.push({ kind: "repeat" });
+  return advice;
 }

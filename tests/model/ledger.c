@@ -80,10 +80,7 @@ int main(int argc, char **argv) {
   signal(SIGTERM, stop);
   signal(SIGPIPE, SIG_IGN);
   int lock = must(open("/data/lock", O_RDWR | O_CREAT, 0644), "open");
-  if (flock(lock, LOCK_EX | LOCK_NB) != 0) {
-    store("second-writer");
-    must(flock(lock, LOCK_EX), "flock");
-  }
+  if (flock(lock, LOCK_EX | LOCK_NB) != 0) store("second-writer");
   migrate();
   setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
   must(bind(listener, (void *)&address, sizeof address), "bind");

@@ -8,8 +8,11 @@
 export const ROLES = ["db", "web", "mail"] as const;
 export type Role = typeof ROLES[number];
 
-/** How the project is deployed. `copied` sends a copy of the directory, as a laptop does; the others mount the directory. */
-export const SETUPS = ["mirrored", "backed-up", "plain", "copied"] as const;
+/**
+ * How the project is deployed. The first three setups mount the directory. `copied` sends a copy of the directory, as a laptop does, and
+ * `copied-file` sends a copy of only the data file.
+ */
+export const SETUPS = ["mirrored", "backed-up", "plain", "copied", "copied-file"] as const;
 export type Setup = typeof SETUPS[number];
 
 /** What a Compose file says. */
@@ -76,12 +79,13 @@ const isDown = (model: Model) => isInCluster(model) && model.services.db === und
 const isRunning = (model: Model) =>
   isDeployed(model) && Object.values(model.services).every((state) => state === "running");
 const isManaged = ({ setup }: Model) => setup === "mirrored" || setup === "backed-up";
+const isCopied = (model: Model) => isInCluster(model) && model.setup.startsWith("copied");
 const isFileDeployed = ({ file, deployed }: Model) => JSON.stringify(file) === JSON.stringify(deployed);
 const canCheckOut = (model: Model) => isInCluster(model) && isManaged(model);
 
 /** Returns an `up` that follows an edit. */
 function upAfter(edit: (file: Definition) => void, isPossible = isInCluster): Command {
-  return { weight: 3, isPossible, edit: ({ file }) => edit(file), apply: up, syncs: 20 };
+  return { weight: 3, isPossible, edit: ({ file }) => edit(file), apply: up, syncs: 15 };
 }
 
 /** Returns a `restore` of the newest (-1) or the oldest (0) restore point. */
@@ -91,7 +95,7 @@ function restoreOf(index: number): Command {
     isPossible: (model) => isInCluster(model) && model.points.length > index + 1 && model.points.length > 0,
     apply: (model) => restore(model, model.points.at(index)!),
     needsQuiet: true,
-    syncs: 60,
+    syncs: 120,
   };
 }
 
@@ -107,7 +111,7 @@ function removalOf(role: Role): Command {
 
 const TABLE = {
   "compose-up": {
-    weight: 12,
+    weight: 5,
     isPossible: ({ place }) => place === "nowhere",
     apply(model) {
       model.place = "docker";
@@ -115,14 +119,14 @@ const TABLE = {
     },
   },
   "compose-up-profile": {
-    weight: 3,
+    weight: 2,
     isPossible: ({ place, services }) => place !== "cluster" && services.mail !== "running",
     apply(model) {
       model.place = "docker";
       start(model, ROLES);
     },
   },
-  "from-docker": { weight: 20, isPossible: ({ place }) => place === "docker", apply: fromDocker, syncs: 80 },
+  "from-docker": { weight: 20, isPossible: ({ place }) => place === "docker", apply: fromDocker, syncs: 190 },
   "to-docker": {
     weight: 3,
     isPossible: (model) => isInCluster(model) && isFileDeployed(model) && model.data.db !== undefined,
@@ -134,18 +138,18 @@ const TABLE = {
     },
     syncs: 30,
   },
-  "up": { weight: 6, isPossible: ({ place }) => place !== "docker", apply: up, syncs: 40 },
+  "up": { weight: 3, isPossible: ({ place }) => place !== "docker", apply: up, syncs: 60 },
   "up-profile": {
-    weight: 6,
+    weight: 4,
     isPossible: ({ place }) => place !== "docker",
     apply(model) {
       up(model);
       if (model.services.mail === undefined) model.previous = undefined;
       start(model, ["mail"]);
     },
-    syncs: 40,
+    syncs: 60,
   },
-  "edit-setting": upAfter((file) => file.edits++),
+  "edit-setting": { ...upAfter((file) => file.edits++), weight: 1 },
   "edit-image": upAfter((file) => file.version = otherVersion(file)),
   "rename-directory": { ...upAfter(renameDirectory), weight: 1 },
   "rename-service": { ...upAfter(renameService, canRenameService), weight: 1 },
@@ -153,14 +157,16 @@ const TABLE = {
     renameService(file);
     renameDirectory(file);
   }, canRenameService),
-  "new-clone": upAfter(() => {}, (model) => isInCluster(model) && model.setup === "copied"),
+  // Neither a clone of another user nor an edit of the local files may replace what the service has written to its copy.
+  "new-clone": upAfter(() => {}, isCopied),
+  "edit-local-data": upAfter(() => {}, isCopied),
   "stop": {
     weight: 2,
     isPossible: isDeployed,
     apply({ services }) {
       for (const role of ROLES) services[role] &&= "stopped";
     },
-    syncs: 6,
+    syncs: 5,
   },
   "down": { weight: 4, isPossible: isDeployed, apply: down, syncs: 15 },
   "down-v": {
@@ -172,7 +178,7 @@ const TABLE = {
       down(model);
     },
     needsQuiet: true,
-    syncs: 20,
+    syncs: 30,
   },
   "update": {
     weight: 3,
@@ -203,16 +209,13 @@ const TABLE = {
     },
   },
   "backup": {
-    weight: 8,
-    isPossible: (model) => isDeployed(model) && model.setup !== "plain",
-    apply({ data, file, deployed, services, points }) {
-      const saved = Object.fromEntries(
-        ROLES.filter((role) => services[role]).map((role) => [role, data[role]]),
-      );
-      points.push(structuredClone({ data: saved, file, version: deployed.version }));
+    weight: 16,
+    isPossible: (model) => isDeployed(model) && model.setup !== "plain" && model.points.length < 2,
+    apply({ data, file, deployed, points }) {
+      points.push(structuredClone({ data, file, version: deployed.version }));
     },
     needsQuiet: true,
-    syncs: 15,
+    syncs: 80,
   },
   "restore": restoreOf(-1),
   "restore-oldest": restoreOf(0),
@@ -326,7 +329,7 @@ function purge(model: Model): void {
 
 /** A copied directory belongs to the mount of one service, so a service with another name would get a new copy. */
 function canRenameService(model: Model): boolean {
-  return isInCluster(model) && model.setup !== "copied";
+  return isInCluster(model) && !isCopied(model);
 }
 
 function renameService(file: Definition): void {

@@ -25,11 +25,17 @@ const SETUP_FLAGS: Record<Setup, string> = {
   "backed-up": "--backup every=24h",
   "plain": "",
   "copied": "--no-in-place --backup every=24h",
+  "copied-file": "--no-in-place --backup every=24h",
 };
 /** Number of rejections of one command after which its advice counts as leading nowhere. */
 const MAX_REJECTIONS = 4;
-/** Time for which the owner waits when a message says so, milliseconds. */
+/** Time for which the owner waits before repeating a command as advised, milliseconds. */
 const WAIT_MS = 10_000;
+
+/** Time after which a command counts as hanging, seconds. */
+const COMMAND_LIMIT_S = 200;
+/** Exit code of timeout(1). */
+const TIMED_OUT = 124;
 
 interface Result {
   code: number;
@@ -45,6 +51,7 @@ export class Owner {
   /** For each restore point of the model, a time at which it was the newest. */
   #backupTimes: string[] = [];
   #directoryCount = 0;
+  readonly #formerHomes: Machine[] = [];
   /** The interruption that the current step still has to suffer. */
   #kill: Step["kill"];
 
@@ -78,10 +85,12 @@ export class Owner {
   /** Removes the project as far as the build under test can, also after a violation. */
   async cleanUp(): Promise<void> {
     const name = this.#name;
-    await this.#home.attempt(
-      `docker compose -p ${name} --profile mail down --volumes --timeout 0 || true
+    for (const machine of new Set([this.#home, ...this.#formerHomes])) {
+      await machine.attempt(
+        `docker compose -p ${name} --profile mail down --volumes --timeout 0 || true
       hypercore remove --purge ${name} --yes || hypercore down --volumes ${name}`,
-    );
+      );
+    }
   }
 
   get #name(): string {
@@ -113,6 +122,10 @@ export class Owner {
       case "new-clone":
         this.#dir = `/srv/${this.#name}-${++this.#directoryCount}/${this.#name}`;
         await this.#writeProject();
+        await this.#must("chown -R 1000:1000 . && chmod -R g+w .");
+        return await this.#up();
+      case "edit-local-data":
+        await this.#must(`echo stale >>${directoryOf(this.model.file)}/rows`);
         return await this.#up();
       case "up":
       case "edit-setting":
@@ -196,13 +209,14 @@ export class Owner {
 
   async #purge(): Promise<void> {
     const name = this.#name;
-    await this.#insist(`hypercore remove --purge ${name} --yes`, "purge");
+    await this.#insist(`hypercore remove --purge ${name} --yes`);
     const lists = await this.#must("hypercore apps; hypercore volume list", "/");
     if (lists.includes(name)) throw new Violation("expected data", "the purged application is still listed");
   }
 
   async #checkOut(machine: Machine, directoryName: string): Promise<void> {
     const dir = `/srv/${this.#name}-${++this.#directoryCount}/${directoryName}`;
+    this.#formerHomes.push(this.#home);
     this.#home = machine;
     this.#dir = "/";
     await this.#insist(`hypercore checkout ${this.#name} ${dir}`);
@@ -228,6 +242,7 @@ export class Owner {
   async #withoutHome(meanwhile: () => Promise<void>): Promise<void> {
     const dead = this.#home;
     const { name } = dead.agent;
+    this.#formerHomes.push(dead);
     this.#home = this.#nextMachine();
     this.options.log(`# ${name} loses its power`);
     await this.cluster.withoutPower(dead, async () => {
@@ -278,10 +293,13 @@ export class Owner {
 
   async #writeProject(): Promise<void> {
     const { file } = this.model;
-    const text = composeFile(this.options.identity, file);
+    const text = composeFile(file, this.options);
     await this.#home.run(
       `mkdir -p ${this.#dir}/${directoryOf(file)}; echo '${text}' >${this.#dir}/compose.yaml`,
     );
+    if (this.model.setup === "copied-file") {
+      await this.#home.run(`touch -a ${this.#dir}/${directoryOf(file)}/rows`);
+    }
     this.options.log(`# compose.yaml has ${JSON.stringify(file)}`);
   }
 
@@ -296,15 +314,19 @@ export class Owner {
       if (code === 0) return output;
       await this.#untilSettled();
     }
+    const followed = new Set<string>();
     for (let rejections = 1;; rejections++) {
       const { code, output } = await this.#run(line);
       if (code === 0) return output;
       if (wasInterrupted && name !== undefined && await this.#isDone(name)) return output;
-      const advice = adviceIn(output, line).find((each) => this.#keepsData(each));
+      const advice = adviceIn(output, line).find((each) =>
+        this.#keepsData(each) && !followed.has(JSON.stringify(each))
+      );
       if (advice === undefined) {
         throw new Violation("working site", "a rejection has no advice that keeps the data");
       }
       if (rejections === MAX_REJECTIONS) throw new Violation("working site", "the advice leads nowhere");
+      if (advice.kind !== "repeat") followed.add(JSON.stringify(advice));
       line = await this.#follow(advice, line);
     }
   }
@@ -323,14 +345,17 @@ export class Owner {
           / (run|up|down|restore|rollback|remove|update|checkout|backup|stop)\b/,
           `$& ${advice.flag}`,
         );
-      case "command":
-        await this.#run(advice.line);
+      case "command": {
+        const machine = this.cluster.machines.find(({ agent }) => agent.name === advice.node);
+        // The owner has already agreed to a purge.
+        await this.#run(advice.line.replace("--purge", "--purge --yes"), { machine });
         return line;
+      }
       case "image":
         this.model.file.version = advice.version;
         await this.#writeProject();
         return line;
-      case "wait":
+      case "repeat":
         await sleep(WAIT_MS);
         return line;
     }
@@ -377,18 +402,20 @@ export class Owner {
   }
 
   async #must(line: string, dir = this.#dir): Promise<string> {
-    const { code, output } = await this.#run(line, dir);
+    const { code, output } = await this.#run(line, { dir });
     if (code !== 0) throw new Violation("working site", `"${line.split(" ")[0]}" fails`);
     return output;
   }
 
-  async #run(line: string, dir = this.#dir): Promise<Result> {
-    const { agent } = this.#home;
+  async #run(line: string, { dir = this.#dir, machine = this.#home } = {}): Promise<Result> {
+    const { agent } = machine;
     const beganMs = performance.now();
     this.options.log(`${agent.name}:${dir}$ ${line}`);
+    const limited = line.replace(/^hypercore /, `timeout --kill-after=10 ${COMMAND_LIMIT_S} $&`);
     // A purge removes a managed directory.
-    const { code, out } = await this.#home.attempt(`exec 2>&1; cd ${dir} || cd /; ${line}`);
+    const { code, out } = await machine.attempt(`exec 2>&1; cd ${dir} || cd /; ${limited}`);
     this.options.log(`${out}[exit code ${code} after ${Math.round(performance.now() - beganMs)} ms]`);
+    if (code === TIMED_OUT) throw new Violation("working site", "a command hangs");
     return { code, output: out };
   }
 }

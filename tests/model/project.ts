@@ -1,5 +1,5 @@
 /** The Compose file of the model-based test. */
-import { type Definition, type Role, ROLES } from "./model.ts";
+import { type Definition, type Role, ROLES, type Setup } from "./model.ts";
 
 /** What tells the projects on one cluster apart. */
 export interface Identity {
@@ -9,12 +9,16 @@ export interface Identity {
 }
 
 /** Returns the Compose file, on one line. */
-export function composeFile(identity: Identity, definition: Definition): string {
-  const service = (role: Role, source: string) => ({
+export function composeFile(
+  definition: Definition,
+  { identity, setup }: { identity: Identity; setup: Setup },
+): string {
+  const file = setup === "copied-file" ? "/rows" : "";
+  const service = (role: Role, mount: string) => ({
     image: `ledger:${role === "db" ? definition.version : 1}`,
     command: ["serve", `${identity.name}/${role}`],
     ports: [`${portOf(role, identity, definition)}:8080`],
-    volumes: [`${source}:/data`],
+    volumes: [mount],
     restart: "unless-stopped",
     healthcheck: {
       test: ["CMD", "/ledger", "check"],
@@ -24,9 +28,12 @@ export function composeFile(identity: Identity, definition: Definition): string 
     },
   });
   const services = {
-    db: { ...service("db", "data"), environment: { EDITS: `${definition.edits}` } },
-    [definition.isServiceRenamed ? "front" : "web"]: service("web", `./${directoryOf(definition)}`),
-    mail: { ...service("mail", "mail"), profiles: ["mail"] },
+    db: { ...service("db", "data:/data"), environment: { EDITS: `${definition.edits}` } },
+    [definition.isServiceRenamed ? "front" : "web"]: service(
+      "web",
+      `./${directoryOf(definition)}${file}:/data${file}`,
+    ),
+    mail: { ...service("mail", "mail:/data"), profiles: ["mail"] },
   };
   return JSON.stringify({ services, volumes: { data: {}, mail: {} } });
 }

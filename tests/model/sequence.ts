@@ -26,13 +26,13 @@ export interface Sequence {
 }
 
 /** Number of steps in a random sequence. */
-const STEPS = 10;
+const STEPS = 12;
 /** Share of the repeatable commands that are interrupted. */
 const KILL_SHARE = 0.2;
 /** Typical number of lines that a command prints. */
 const LINES = 12;
 /** Most faults have been found with mirrors. */
-const SETUP_CHOICES: readonly Setup[] = ["mirrored", "mirrored", "backed-up", ...SETUPS];
+const SETUP_CHOICES: readonly Setup[] = ["mirrored", "mirrored", "mirrored", "backed-up", ...SETUPS];
 const NAMES = Object.keys(COMMANDS) as CommandName[];
 
 /** Returns the sequence of a seed. `without` is a pattern of the commands that it must not contain. */

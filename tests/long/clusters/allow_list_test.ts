@@ -14,7 +14,7 @@ import { TestLan } from "../../support/lan.ts";
 import { nginxImage } from "../../support/nginx.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
-import { Machine } from "../wordpress/machine.ts";
+import { Machine } from "../../e2e/support/machine.ts";
 
 const VISITOR = "203.0.113.10";
 const ROUTER = 3;
@@ -104,7 +104,16 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
       ip route add default via ${TestLan.address(ROUTER)}; ip -6 route add default via 2001:db8:77::4`);
   };
   for (const index of NODES.keys()) {
-    machines.push(owned.use(await Machine.create({ lan, index, office })));
+    machines.push(
+      owned.use(
+        await Machine.create({
+          lan,
+          index,
+          office,
+          flags: [`--floating-address=${ADDRESS}`, "--failback-after=5s"],
+        }),
+      ),
+    );
     await boot(index);
   }
   const [n1, n2, n3] = machines;

@@ -1,14 +1,14 @@
-import { Allowlist } from "../../../runtime/allowlist.ts";
-import { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
-import type { LayerAccess } from "../../../runtime/oci/layered_fs.ts";
-import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
-import type { MountCalls } from "../../../runtime/userns/mount_calls.ts";
-import { ContainerMounts } from "../../../runtime/volumes/container_mounts.ts";
-import { FolderMounts } from "../../../runtime/volumes/folder_mounts.ts";
-import { VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { removeWithMounts } from "../../support/containerd.ts";
-import { fake } from "../../support/fake.ts";
-import { startNodes, type TestNode } from "../nodes.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
+import type { LayerAccess } from "../../runtime/oci/layered_fs.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import type { MountCalls } from "../../runtime/userns/mount_calls.ts";
+import { ContainerMounts } from "../../runtime/volumes/container_mounts.ts";
+import { FolderMounts } from "../../runtime/volumes/folder_mounts.ts";
+import { VolumeStore } from "../../runtime/volumes/mod.ts";
+import { removeWithMounts } from "../support/containerd.ts";
+import { fake } from "../support/fake.ts";
+import { startNodes, type TestNode } from "./nodes.ts";
 
 /** Test nodes whose containers run no process, but have their mounts prepared by the real code. */
 export interface MountingNodes extends AsyncDisposable {
