@@ -430,7 +430,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.AppFolders.updated_images": "For the services whose images Update has changed since they were last deployed.",
   "hypercore.v1.AppFolders.copy_id": "Id of the latest BeginCopy, until it is completed or canceled.",
   "hypercore.v1.AppFolders.outdated": "Ids of the volumes of MarkOutdated, by their names.",
-  "hypercore.v1.AppFolders.is_from_docker": "Whether the present application was created by a migration from Docker.",
+  "hypercore.v1.AppFolders.is_from_docker": "Whether the application, while it exists, was created by a migration from Docker.",
   "hypercore.v1.AppFolders.pending": "Set while a deployment that completes copies is being stored.",
   "hypercore.v1.AppFolders.claims": "Absent if the application has no such volumes or secrets.",
   "hypercore.v1.AppFolders.docker_migration": "Absent if the application was not migrated from Docker, or by version 0.4.0.",

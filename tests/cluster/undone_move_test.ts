@@ -48,6 +48,14 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
       writer!.assertKeptAt(`${dataOf(data)}/orders`);
       assert.match((await site.ok("volume", "export", files)).out, /photo/);
       for (const each of kept) await site.ok("volume", "remove", each);
+      if (kind !== "covered") return;
+
+      // As if the agent had died after it renamed a volume to set it aside.
+      await site.ok("down");
+      const renamed = `${name}-20300101-000000`;
+      Deno.renameSync(`${n1.dataDir}/volumes/${name}`, `${n1.dataDir}/volumes/${renamed}`);
+      assert.equal((await clientOf(n1, VolumeService).setAside({ name })).keptAs, renamed);
+      assert.deepEqual(n1.running.volumeRecords.holders(name), []);
     });
 
     await step(`with a ${kind} folder, after the last record was not stored`, async () => {

@@ -367,7 +367,6 @@ export class AppChanges {
     const folders = {
       ...new AppFolders(this.#options).of(name),
       claims: claimsToStore(name, this.#options),
-      isFromDocker: false,
     };
     const { isRemoving, revision } = store.record(name)!;
     if (isRemoving || store.revision(name, revision) === undefined) return folders;

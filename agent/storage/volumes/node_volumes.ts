@@ -15,6 +15,7 @@ import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
@@ -364,6 +365,11 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async setAside(name: string): Promise<string> {
     const { copies, copies: { mirrors, reserved } } = this;
+    const renamed = await this.#renamedCopy(name);
+    if (renamed !== undefined) {
+      await this.#freeName(name, () => Promise.reject(refusal(name, "it has data again; try again")));
+      return renamed;
+    }
     await copies.require(name);
     // Only a mount shows that no mirror has newer data.
     await mirrors?.open(name);
@@ -384,6 +390,17 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       this.#options.log.warn("cannot mount a kept image yet", { name: keptAs, reason: reasonOf(error) })
     );
     return keptAs;
+  }
+
+  /** Returns the new name of a volume's data if the agent died in {@linkcode setAside} after the rename, and the old name is still taken. */
+  async #renamedCopy(name: string): Promise<string | undefined> {
+    const { store, nodeId } = this.#options;
+    const { records } = this.copies.cluster.registers;
+    const own = records.holders(name).find((holder) => holder.nodeId === nodeId);
+    if (own === undefined || await store.get(name) !== undefined) return undefined;
+    const { createdAtMs } = records.get(own.id)!;
+    return (await store.list())
+      .findLast((each) => setAsideFrom(each.name) === name && each.createdAtMs === createdAtMs)?.name;
   }
 
   /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */

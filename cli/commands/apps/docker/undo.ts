@@ -127,6 +127,7 @@ async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }:
   const warn = (text: string) => io.err(formatLines([`warning: ${text}`]));
   const kept: string[] = [];
   const stuck: string[] = [];
+  let transient: unknown;
   for (const name of names) {
     try {
       const { keptAs } = await api.client(VolumeService).setAside({ name }, { timeoutMs: 0 })
@@ -134,6 +135,7 @@ async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }:
       kept.push(keptAs);
     } catch (error) {
       stuck.push(name);
+      if (ConnectError.from((error as Error).cause).code === Code.Unavailable) transient = error;
       await warn(`${reasonOf(error)}; export and remove ${name} before the next attempt`);
     }
   }
@@ -146,4 +148,6 @@ async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }:
   if (stuck.length > 0) {
     await api.client(AppService).markOutdated({ application, volumes: stuck }).catch(fail);
   }
+  // An agent that has just started may be able to do it in a moment.
+  if (transient !== undefined) throw transient;
 }

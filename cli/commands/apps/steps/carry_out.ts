@@ -95,7 +95,7 @@ async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise
   const outcome = await undoChanges(journal, deployment).catch((error) =>
     io.err(
       formatLines([
-        `warning: ${reasonOf(error)}; what was stopped starts again in the background, once that works`,
+        `warning: ${reasonOf(error)}; the rest is undone in the background, once that works`,
       ]),
     )
   );

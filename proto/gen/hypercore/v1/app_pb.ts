@@ -200,7 +200,7 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   keptBackup?: KeptBackup | undefined;
 
   /**
-   * Whether the present application was created by a migration from Docker.
+   * Whether the application, while it exists, was created by a migration from Docker.
    *
    * @generated from field: bool is_from_docker = 70;
    */
