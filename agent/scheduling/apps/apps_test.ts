@@ -181,7 +181,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     workloadSecrets: { check: () => Promise.resolve() },
     leftVolumes: { find: () => [] },
     preflight: {
-      check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),
+      check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] }),
       checkRebuilds: () => Promise.resolve([]),
     },
     nodeId: "n1",
