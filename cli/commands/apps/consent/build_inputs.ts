@@ -14,9 +14,8 @@ import { printable } from "../../../output/mod.ts";
 import { type Inquiry, Writers } from "./writers.ts";
 
 /**
- * Runs a command in a new mount namespace. Its arguments are pairs of a descriptor's path and a mount point, then `--` and the command.
+ * Runs a command in a new mount namespace. $0 has further options for the mounts. Its arguments are pairs of a descriptor's path and a mount point, then `--` and the command.
  * A descriptor cannot be mounted in another namespace, so the directory is entered by its present name and compared with the descriptor.
- * With `nosymfollow`, the builder can still copy symbolic links, but the kernel follows none.
  */
 const WITH_CONTEXTS = /* sh */ `set -e
 while [ "$1" != -- ]; do
@@ -25,7 +24,7 @@ while [ "$1" != -- ]; do
       echo "a build context was removed or replaced after it was checked" >&2; exit 1
     fi
     mount -nci --rbind . "$2"
-    findmnt -Rnlo TARGET "$2" | while read -r target; do mount -nci -o remount,bind,nosymfollow "$target"; done
+    [ -z "$0" ] || findmnt -Rnlo TARGET "$2" | while read -r target; do mount -nci -o "remount,bind,$0" "$target"; done
   )
   shift 2
 done
@@ -95,7 +94,9 @@ export class BuildInputs implements AsyncDisposable {
       words = words.map((word) => word === argument ? word.slice(0, -text!.length) + staged : word);
     }
     const namespace = ["unshare", "--mount", "--propagation=private", "--"];
-    const wrapper = [...namespace, "sh", "-c", WITH_CONTEXTS, "sh", ...mounts, "--"];
+    // Docker can still copy symbolic links with this option, but the kernel follows none. Buildah follows them, inside a chroot.
+    const mountOptions = isBuildah ? "" : "nosymfollow";
+    const wrapper = [...namespace, "sh", "-c", WITH_CONTEXTS, mountOptions, ...mounts, "--"];
     return { ...build, arguments: words, ...mounts.length > 0 && { wrapper } };
   }
 

@@ -103,7 +103,7 @@ export class Writers {
 
 /**
  * Stores that a directory has files from the cluster, which workloads on any node may have written. `folders` is the application's record
- * if the directory is its new home. Throws {@linkcode CommandError}.
+ * if the directory is its new home. If that fails, prints a warning, because the files are written already.
  */
 export async function recordCheckout(
   directory: string,
@@ -123,11 +123,11 @@ export async function recordCheckout(
       await io.writePrivateFile(file, JSON.stringify([...readCheckouts(io), entry]));
     } else throw new Error("HOME is not set");
   } catch (cause) {
-    const message =
-      `Cannot remember that ${path} is a checkout, so read its files before you deploy them with --yes: ${
+    const text =
+      `warning: read the files in ${path} before you deploy them with --yes, because this machine cannot remember that they are a checkout: ${
         fileProblem(cause)
       }`;
-    throw new CommandError(printable(message, Infinity), undefined, { cause });
+    await io.err(`${printable(text, Infinity)}\n`);
   }
 }
 
