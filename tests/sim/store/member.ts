@@ -129,7 +129,7 @@ export class StoreMember {
       dataImages: { noteRemoval: () => Promise.resolve() },
       leftVolumes: { find: () => [] },
       preflight: {
-        check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),
+        check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] }),
         checkRebuilds: () => Promise.resolve([]),
       },
       nodeId,
