@@ -8,7 +8,7 @@ import {
   SavedVolumeSchema,
   type SavedWorkload,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
@@ -30,6 +30,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { deleteFromBackups, type Deletion } from "./deletion.ts";
 import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
+import { deadlineOf, LateWork } from "./late_work.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
@@ -48,7 +49,7 @@ import {
   tagOf,
 } from "./snapshots.ts";
 import { targetError } from "./target.ts";
-import { isRecoverable, type Upload } from "./uploader.ts";
+import { isRecoverable, type Upload, type UploadRequest } from "./uploader.ts";
 
 /** Interval for checking whether a backup is due, milliseconds. */
 const POLL_MS = 5_000;
@@ -68,11 +69,27 @@ export interface CoordinatorOptions extends ResticNode, ClusterSources {
   log: Log;
 }
 
+/** One try to back up the cluster. */
+interface Attempt {
+  /** Counts from 1 since the agent's start. */
+  number: number;
+  /** Number of the earliest attempt whose snapshots this one has taken over; its own if there is none. */
+  oldest: number;
+  saved: Promise<SavedCluster>;
+}
+
+/** A backup lacks volumes whose reading or upload continues in the background. */
+class LateVolumes extends RuntimeError {}
+
 /** Makes the offsite backups of the cluster and removes expired ones, while this node ranks first by rendezvous hashing. */
 export class Coordinator implements AsyncDisposable {
   readonly #options: CoordinatorOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
+  readonly #late = new LateWork();
+  /** Names of the volumes that the next backup takes over, and the number of the attempt that has asked for their snapshots. */
+  readonly #pending = new Map<string, number>();
+  #latest: Attempt | undefined;
   #polling: Promise<void> = Promise.resolve();
 
   constructor(options: CoordinatorOptions) {
@@ -89,10 +106,29 @@ export class Coordinator implements AsyncDisposable {
     this.#polling = this.#poll();
   }
 
-  /** Makes a backup, after the one in progress. Throws `failed` if it lacks anything, although it is stored. */
+  /**
+   * Makes a backup, after the one in progress. If volumes are late, waits for the periodic backup that has them. Throws `failed` if the
+   * backup lacks anything else, although it is stored.
+   */
   async backUp(signal?: AbortSignal): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
-    return await this.#lock.run("", () => this.#attempt(scope.signal), scope);
+    let attempt = await this.#tryOnce(scope.signal);
+    const first = attempt.number;
+    for (;;) {
+      try {
+        const saved = await untilAborted(attempt.saved, scope.signal);
+        if (attempt.oldest >= first) return saved;
+        // Some of its data is older than this call.
+        attempt = await this.#tryOnce(scope.signal);
+      } catch (error) {
+        if (!(error instanceof LateVolumes)) throw error;
+        while (this.#latest === attempt) {
+          if (!this.#isResponsible) throw error;
+          await sleep(POLL_MS, scope.signal);
+        }
+        attempt = this.#latest!;
+      }
+    }
   }
 
   /** Deletes the data of an application from all backups, after the backup in progress. Throws the errors of the target. */
@@ -117,20 +153,37 @@ export class Coordinator implements AsyncDisposable {
     this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
     await this.#polling;
     await this.#lock.idle();
+    await this.#late.cancel();
+  }
+
+  /** Whether this node makes the periodic backups. */
+  get #isResponsible(): boolean {
+    const { offsiteRecords, nodeId } = this.#options;
+    return offsiteRecords.settings() !== undefined && this.nodeId === nodeId && !offsiteRecords.isSuspended;
+  }
+
+  /** Makes an attempt after the one in progress, and returns it when it has ended. */
+  #tryOnce(signal: AbortSignal): Promise<Attempt> {
+    return this.#lock.run("", async () => {
+      const number = (this.#latest?.number ?? 0) + 1;
+      const oldest = Math.min(number, ...this.#pending.values());
+      const attempt = this.#latest = { number, oldest, saved: this.#attempt(number, signal) };
+      await attempt.saved.catch(() => {}); // the caller awaits it
+      return attempt;
+    }, { signal });
   }
 
   async #poll(): Promise<void> {
-    const { offsiteRecords, recordSync, nodeId, scheduleClock, log } = this.#options;
+    const { offsiteRecords, recordSync, scheduleClock, log } = this.#options;
     const { signal } = this.#closing;
     while (!signal.aborted) {
       let pauseMs = POLL_MS;
       try {
         const settings = offsiteRecords.settings();
         if (
-          settings !== undefined && this.nodeId === nodeId && !recordSync.isBehind &&
-          !this.#lock.isBusy("") && !offsiteRecords.isSuspended &&
+          settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
           isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
-        ) await this.backUp();
+        ) await (await this.#tryOnce(signal)).saved;
       } catch (error) {
         if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
         // Also if the failure could not be recorded.
@@ -140,7 +193,7 @@ export class Coordinator implements AsyncDisposable {
     }
   }
 
-  async #attempt(signal: AbortSignal): Promise<SavedCluster> {
+  async #attempt(number: number, signal: AbortSignal): Promise<SavedCluster> {
     const { dir, containerdNamespace, offsiteRecords, scheduleClock } = this.#options;
     offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
@@ -155,7 +208,10 @@ export class Coordinator implements AsyncDisposable {
       });
       const part = duePart(known, beganMs);
       const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
-      const written = await backUpCluster(this.#options, options);
+      const pending = new Set(this.#pending.keys());
+      const written = await backUpCluster(this.#options, { ...options, late: this.#late, pending });
+      for (const name of pending.difference(written.pending)) this.#pending.delete(name);
+      for (const name of written.pending.difference(pending)) this.#pending.set(name, number);
       progress = withCheck(withBackup(known, written), { damage: written.damage, part, nowMs: beganMs });
       await offsiteRecords.putProgress(progress);
       let problem = "";
@@ -169,7 +225,8 @@ export class Coordinator implements AsyncDisposable {
       }
       const { problems } = written.saved;
       if (problems.length > 0) {
-        throw new RuntimeError("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
+        const Failure = written.pending.size > 0 ? LateVolumes : RuntimeError;
+        throw new Failure("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
       }
       // The damaged backups may just have expired.
       const damage = written.damage && await repository.check();
@@ -263,7 +320,7 @@ export interface ClusterSources extends SavedImagesOptions {
   /** Opens the stream on which a node takes snapshots of an application's volumes. */
   connect: Connect;
   /** Makes a node copy its volumes to the target. */
-  upload: (nodeId: string, options: { label: string; signal: AbortSignal }) => Promise<Upload>;
+  upload: (nodeId: string, options: UploadRequest & { signal: AbortSignal }) => Promise<Upload>;
   nowMs: () => number;
 }
 
@@ -276,6 +333,10 @@ export interface ClusterBackupOptions {
   part?: number;
   /** Whether the target is known to be damaged. */
   repairs: boolean;
+  /** Keeps the streams to the nodes open for the applications that miss their deadline. */
+  late: LateWork;
+  /** Names of the volumes that the previous backup has left out, because they or others of their application were late. */
+  pending: ReadonlySet<string>;
 }
 
 /** A backup that was written. */
@@ -289,12 +350,13 @@ export interface WrittenBackup {
 /**
  * Backs up the cluster: the nodes upload their volumes, this one uploads new images, and then writes the description with the records.
  * Only that makes it a backup. A volume that cannot be uploaded keeps the data of the previous one, and is named among the problems.
+ * So does each volume of an application that is late, until a later backup has all of them.
  * The target is checked before that. If it is damaged, the backup starts again with a repair.
  */
 export async function backUpCluster(
   sources: ClusterSources,
   options: ClusterBackupOptions,
-): Promise<WrittenBackup> {
+): Promise<WrittenBackup & Pick<ClusterBackupOptions, "pending">> {
   const { repository, settings, knownLabel, part, repairs } = options;
   const { core, volumeRecords, nowMs } = sources;
   const { target: { url }, everySeconds, keep, keepDaily } = settings;
@@ -322,8 +384,12 @@ export async function backUpCluster(
     ...registers.map(({ holder }) => holder),
     ...standalone.map(({ nodeId }) => nodeId),
   ]);
-  const problems = await stageApplications(sources, { label, signal });
-  const uploaded = await uploadAll(sources, { nodeIds, label, signal });
+  const { applications, problems } = await stageApplications(sources, { ...options, label, signal });
+  const uploaded = await uploadAll(sources, { nodeIds, label, pending: options.pending, signal });
+  const pending = withApplications(uploaded.late, applications);
+  problems.unshift(
+    ...splitApplications(uploaded.volumes, { applications, before: options.pending, pending }),
+  );
   problems.push(...uploaded.problems);
   for (const version of versions) {
     if (!repairs && imageSnapshot(before, version.digest) !== undefined) continue;
@@ -337,7 +403,7 @@ export async function backUpCluster(
   if (damage !== undefined && !repairs) {
     const value = "the offsite target has lost or damaged files; uploading their data again";
     sources.events.emit(sources.nodeName, { case: "note", value }, { isShared: true });
-    return await backUpCluster(sources, { ...options, repairs: true });
+    return await backUpCluster(sources, { ...options, pending, repairs: true });
   }
   if (damage?.kind === "files") problems.unshift(damageText(damage));
 
@@ -346,7 +412,7 @@ export async function backUpCluster(
   if (backupsIn(snapshots).at(-1)?.id !== previous?.id) {
     throw targetError("conflict", { url, reason: "another node has written a backup at the same time" });
   }
-  const fresh = copiedVolumes(uploaded.volumes, { snapshots, label });
+  const fresh = copiedVolumes(uploaded.volumes.filter(({ name }) => !pending.has(name)), snapshots);
   // A volume that has moved meanwhile is missing too.
   const stale = registers.filter(({ id }) => !fresh.has(id) && volumeRecords.get(id)?.holder);
   const unasked = standalone.filter(({ nodeId }) => !uploaded.answered.has(nodeId));
@@ -378,7 +444,7 @@ export async function backUpCluster(
     snapshots,
     label,
   });
-  return { ...written, damage };
+  return { ...written, damage, pending };
 }
 
 /** Prepares a damaged target for a backup that uploads again what was lost. `mark` is the cluster's own, and the newest. */
@@ -398,11 +464,15 @@ async function repair(
   }
 }
 
-/** Lets the nodes take the snapshots of each application at one moment, also if it is down. Returns the problems; those volumes get moments of their own. */
+/**
+ * Lets the nodes take the snapshots of each application at one moment, also if it is down. Skips the applications with `pending` volumes.
+ * Returns the names of the volumes by application, and the problems; the volumes of a failed run get moments of their own.
+ */
 async function stageApplications(
   { core, apps, inventory, connect }: ClusterSources,
-  { label, signal }: { label: string; signal: AbortSignal },
-): Promise<string[]> {
+  { label, settings, late, pending, signal }: ClusterBackupOptions & { label: string; signal: AbortSignal },
+): Promise<{ applications: Map<string, string[]>; problems: string[] }> {
+  const applications = new Map<string, string[]>();
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   const places = new Semaphore(MAX_STAGED);
   const problems = await Promise.all(Array.from(apps.knownNames(), async (name) => {
@@ -413,11 +483,19 @@ async function stageApplications(
       ({ node }) => node!.id,
     );
     if (holders.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
+    const names = [...holders.values()].flat().map(({ name }) => name);
+    applications.set(name, names);
+    if (names.some((volume) => pending.has(volume))) return [];
     const tasks = new Map(Array.from(holders, ([nodeId, volumes]) => {
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];
     }));
-    return await places.run(() => runJointly(tasks, { connect, signal }), signal).then(
+    // The first round begins when the application has its turn on all its nodes.
+    const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
+    const work = (signal: AbortSignal) => runJointly(tasks, { connect, onRound: () => onRound(), signal });
+    // The node on which the work fails logs the reason.
+    const timing = { volumes: names, deadlineMs: deadlineOf(settings), begun, signal, onLateError() {} };
+    return await places.run(() => late.run(work, timing), signal).then(
       () => [],
       (
         error,
@@ -425,14 +503,44 @@ async function stageApplications(
     );
   }));
   signal.throwIfAborted();
-  return problems.flat();
+  return { applications, problems: problems.flat() };
+}
+
+/** Adds the other volumes of their applications to late volumes, so that no backup has an application's volumes from different times. */
+function withApplications(late: readonly string[], applications: ReadonlyMap<string, string[]>): Set<string> {
+  const affected = applications.values().filter((names) => names.some((name) => late.includes(name)));
+  return new Set([...late, ...affected.flatMap((names) => names)]);
+}
+
+/** Returns a problem for each application that is no longer late, but for which a node has taken a new snapshot, as after its restart. */
+function splitApplications(
+  uploaded: readonly SavedVolume[],
+  { applications, before, pending }: {
+    applications: ReadonlyMap<string, string[]>;
+    before: ReadonlySet<string>;
+    pending: ReadonlySet<string>;
+  },
+): string[] {
+  const finished = before.difference(pending);
+  return [...applications].flatMap(([application, names]) => {
+    const times = new Set(uploaded.filter(({ name }) => names.includes(name)).map(({ atMs }) => atMs));
+    if (times.size <= 1 || !names.some((name) => finished.has(name))) return [];
+    return `the volumes of "${application}" were not backed up at the same point in time: a late snapshot was lost`;
+  });
 }
 
 /** Lets nodes upload. Only a full target is an error; all others become problems. */
 async function uploadAll(
   { core, upload }: ClusterSources,
-  { nodeIds, label, signal }: { nodeIds: ReadonlySet<string>; label: string; signal: AbortSignal },
+  { nodeIds, label, pending, signal }: {
+    nodeIds: ReadonlySet<string>;
+    label: string;
+    pending: ReadonlySet<string>;
+    signal: AbortSignal;
+  },
 ) {
+  const request = { label, pendingVolumes: [...pending], acceptsLate: true, signal };
+  const late: string[] = [];
   const all = { volumes: [] as SavedVolume[], workloads: [] as SavedWorkload[], problems: [] as string[] };
   const answered = new Set<string>();
   const nodes = new Map(core.nodes().map((node) => [node.id, node]));
@@ -443,7 +551,11 @@ async function uploadAll(
     if (kind !== "hypercore") return;
     if (life !== "live") return void all.problems.push(`node "${name}" is unreachable`);
     try {
-      const { volumes, workloads, problems } = await places.run(() => upload(id, { label, signal }), signal);
+      const { volumes, workloads, problems, lateVolumes } = await places.run(
+        () => upload(id, request),
+        signal,
+      );
+      late.push(...lateVolumes);
       answered.add(id);
       all.volumes.push(...volumes);
       all.workloads.push(...workloads);
@@ -455,17 +567,15 @@ async function uploadAll(
   }));
   signal.throwIfAborted();
   if (full !== undefined) throw full;
-  return { ...all, answered };
+  return { ...all, answered, late };
 }
 
 /** Returns the uploaded volumes that have arrived, by id, with the ids that their snapshots have in the target. */
 function copiedVolumes(
   uploaded: readonly SavedVolume[],
-  { snapshots, label }: { snapshots: readonly Snapshot[]; label: string },
+  snapshots: readonly Snapshot[],
 ): Map<string, SavedVolume> {
-  const copies = new Map(
-    snapshots.filter((each) => tagOf(each, "backup") === label).map(({ id, original }) => [original, id]),
-  );
+  const copies = new Map(snapshots.map(({ id, original }) => [original, id]));
   // If two nodes have uploaded a volume, it has moved, and the later epoch counts.
   const inOrder = uploaded.toSorted((a, b) => a.generation - b.generation || a.epoch - b.epoch);
   return new Map(

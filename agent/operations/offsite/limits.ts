@@ -19,3 +19,10 @@ export const MAX_QUERY_BYTES = 268_435_456;
 export const MAX_PROBLEM_LENGTH = 1_000;
 /** Maximum number of its earlier ids whose marks a cluster may replace. Beyond it, the oldest is forgotten. */
 export const MAX_FORMER_OWNERS = 16;
+/**
+ * Maximum number of applications and volumes that a node reads or uploads in the background, after they have missed their deadline. Each
+ * needs the memory of a restic process. Beyond the limit, a backup waits for the next slow one.
+ */
+export const MAX_LATE_TASKS = 4;
+/** Longest time for which a backup waits for one application, in milliseconds. Below that, it waits for half its interval. */
+export const MAX_DEADLINE_MS = 43_200_000;

@@ -112,10 +112,10 @@ export function openOffsite(
     events,
     connect: (to, { orders, signal }) =>
       to === nodeId ? uploader.stage(orders, signal) : client(to).stage(orders, { signal }),
-    upload: (to, { label, signal }) =>
+    upload: (to, { signal, ...request }) =>
       to === nodeId
-        ? uploader.upload(label, signal)
-        : client(to).upload({ label }, { signal, timeoutMs: NO_TIMEOUT }),
+        ? uploader.upload(request, signal)
+        : client(to).upload(request, { signal, timeoutMs: NO_TIMEOUT }),
     scheduleClock,
     nowMs,
     log,

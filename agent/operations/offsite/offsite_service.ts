@@ -52,9 +52,9 @@ export function offsiteNodeService(
       await recordSync.catchUpAll(callerOf(context).nodeId);
       yield* uploader.stage(orders, context.signal);
     },
-    async upload({ label }, context) {
+    async upload(request, context) {
       await recordSync.catchUpAll(callerOf(context).nodeId);
-      return await uploader.upload(label, context.signal);
+      return await uploader.upload(request, context.signal);
     },
   };
 }

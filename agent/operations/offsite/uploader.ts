@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { JointOrder, JointReport } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
@@ -6,34 +5,28 @@ import {
   type SavedVolume,
   SavedVolumeSchema,
   SavedWorkloadSchema,
+  type UploadVolumesRequest,
   type UploadVolumesResponse,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isDirectory, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
+import { isDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { intervalText } from "../../../runtime/lib/text.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
-import {
-  backUpConsistently,
-  type BackupNode,
-  type VolumeBackup,
-} from "../../storage/backups/consistent_backup.ts";
+import { backUpConsistently, type BackupNode } from "../../storage/backups/consistent_backup.ts";
 import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
-import { isHash } from "../../storage/backups/repository.ts";
-import { RepositoryStore } from "../../storage/backups/repository_store.ts";
-import { Restic, type ResticNode } from "../../storage/backups/restic.ts";
+import type { ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupWith } from "../../spec/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
+import { deadlineOf, LateWork } from "./late_work.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
+import { Staging, type StagingOptions } from "./staging.ts";
 import { TargetRepository } from "./target_repository.ts";
 import { UploadProgress } from "./upload_progress.ts";
-
-/** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
-const NEWEST_FILE = "newest.json";
 
 export interface UploaderOptions extends ResticNode, StagingOptions, BackupNode {
   manager: BackupNode["manager"] & Pick<WorkloadManager, "list">;
@@ -41,14 +34,18 @@ export interface UploaderOptions extends ResticNode, StagingOptions, BackupNode 
   offsiteRecords: Pick<OffsiteRecords, "required" | "requireConfirmed" | "settings" | "listen">;
 }
 
+export type UploadRequest = Omit<UploadVolumesRequest, "$typeName">;
+
 /** What a node has contributed to a backup. */
-export type Upload = Pick<UploadVolumesResponse, "volumes" | "workloads" | "problems">;
+export type Upload = Pick<UploadVolumesResponse, "volumes" | "workloads" | "problems" | "lateVolumes">;
 
 /** What the steps of a backup share. */
 interface Session {
   label: string;
   repository: TargetRepository;
   staging: Staging;
+  /** See {@linkcode deadlineOf}. */
+  deadlineMs: number;
 }
 
 /** Does this node's part of an offsite backup: takes snapshots of its volumes on its own disk, and copies them to the target. */
@@ -56,8 +53,12 @@ export class Uploader implements AsyncDisposable {
   readonly #options: UploaderOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
-  /** The volumes that have a snapshot for the backup with this label, by name. */
-  #staged = { label: "", volumes: new Map<string, SavedVolume>(), progress: new UploadProgress() };
+  readonly #late = new LateWork();
+  /** The repository of the latest session, which late work may still use. */
+  #staging: Staging | undefined;
+  /** The newest snapshot of each volume, by its name, with the label of the backup that has asked for it. */
+  readonly #staged = new Map<string, { label: string; saved: SavedVolume }>();
+  #progress = { label: "", packs: new UploadProgress() };
 
   constructor(options: UploaderOptions) {
     this.#options = options;
@@ -72,6 +73,7 @@ export class Uploader implements AsyncDisposable {
     const free = () =>
       void this.#lock.run("", async () => {
         if (offsiteRecords.settings() !== undefined) return;
+        await this.#late.cancel();
         await Staging.remove(dir);
         await removeAll(`${dir}/cache`);
       }).catch(warn);
@@ -90,47 +92,67 @@ export class Uploader implements AsyncDisposable {
         );
       }
       const { label, volumes: names } = order.value;
+      let read: Promise<void> | undefined;
       await this.#inSession({ label, signal }, async (session) => {
         await barrier();
-        await this.#snapshot(this.#withShared(names, await this.#held()), { ...session, barrier });
+        const group = this.#withShared(names, await this.#held());
+        const busy = group.find(({ name }) => this.#late.volumes.has(name));
+        if (busy !== undefined) {
+          throw new RuntimeError(
+            "conflict",
+            `Cannot back up volume "${busy.name}": its last backup is still running`,
+          );
+        }
+        const work = async (late: AbortSignal) => {
+          using scope = new AbortScope([signal, late]);
+          await this.#snapshot(group, { ...session, barrier, signal: scope.signal });
+        };
+        await this.#inTime(group, { ...session, work: (late) => read = work(late) });
       });
+      // After the deadline, the next application has its turn, while the run of this one goes on.
+      await read;
       return {};
     };
     return takePart(orders, { work, signal });
   }
 
-  /** Takes snapshots of the volumes that have none for this backup yet, and copies all to the target. Throws its errors. */
-  upload(label: string, signal: AbortSignal): Promise<Upload> {
+  /**
+   * Takes snapshots of the volumes that have none for this backup yet, and copies all to the target, except those that are late. Throws
+   * the errors of the target.
+   */
+  upload({ label, pendingVolumes, acceptsLate }: UploadRequest, signal: AbortSignal): Promise<Upload> {
     const { manager, apps } = this.#options;
     const workloads = manager.list().filter(({ id, spec: { name }, record: { request, outcome } }) =>
       outcome === undefined && isRecoverable(request) && apps.adopted({ id, name }) === undefined
     ).map(({ id, record: { request } }) => create(SavedWorkloadSchema, { id, request }));
-    return this.#inSession({ label, signal }, async (session) => {
+    return this.#inSession({ label, signal }, async (opened) => {
+      const session = acceptsLate ? opened : { ...opened, deadlineMs: Infinity };
       const held = await this.#held();
-      const problems: string[] = [];
-      const tried = new Set(this.#staged.volumes.keys());
-      for (const { name } of held) {
-        if (tried.has(name)) continue;
-        const group = this.#withShared([name], held);
-        for (const volume of group) tried.add(volume.name);
-        await this.#snapshot(group, { ...session, barrier: () => Promise.resolve([]) }).catch((error) => {
-          session.repository.signal.throwIfAborted();
-          problems.push(reasonOf(error));
-        });
+      const late = this.#late.volumes;
+      for (const [name, { label: stagedFor, saved }] of this.#staged) {
+        const isWanted = stagedFor === label || pendingVolumes.includes(name) || late.has(name);
+        if (!isWanted || !held.some(({ id }) => id === saved.id)) this.#staged.delete(name);
       }
-      const volumes = [...this.#staged.volumes.values()];
-      await this.#copy(volumes, { ...session, held });
+      const problems = await this.#snapshotRest(held, { ...session, late });
+      const staged = Array.from(this.#staged.values(), ({ saved }) => saved);
+      await this.#copy(staged.filter(({ name }) => !late.has(name)), { ...session, held, late });
       // The repository may be damaged, or have filled the disk with data that no snapshot has.
-      if (problems.some((problem) => problem.startsWith('Cannot run "restic'))) {
-        await session.staging.discard();
-      }
-      return { volumes, workloads, problems };
+      if (problems.some((problem) => problem.startsWith('Cannot run "restic'))) await this.#discard();
+      const lateVolumes = this.#withShared([...late], held).map(({ name }) => name);
+      const volumes = staged.filter(({ name }) => !lateVolumes.includes(name));
+      return {
+        volumes,
+        workloads,
+        problems: [...this.#lateProblems(late, opened), ...problems],
+        lateVolumes,
+      };
     });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
     await this.#lock.idle();
+    await this.#late.cancel();
   }
 
   async #inSession<T>(
@@ -140,22 +162,65 @@ export class Uploader implements AsyncDisposable {
     if (!isLabel(label)) {
       throw new RuntimeError("invalid", "Cannot take part in the backup: its label is malformed");
     }
-    const { dir, containerdNamespace, diskReserve, offsiteRecords } = this.#options;
+    const { dir, containerdNamespace, offsiteRecords } = this.#options;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {
       offsiteRecords.requireConfirmed("take part in the backup");
-      const { target } = offsiteRecords.required("take part in the backup");
-      await using repository = await TargetRepository.open(target, {
+      const settings = offsiteRecords.required("take part in the backup");
+      await using repository = await TargetRepository.open(settings.target, {
         dir,
         containerdNamespace,
         signal: scope.signal,
       });
-      const staging = await Staging.open(repository, { dir, diskReserve });
-      if (this.#staged.label !== label) {
-        this.#staged = { label, volumes: new Map(), progress: new UploadProgress() };
-      }
-      return await work({ label, repository, staging });
+      const staging = await this.#openStaging(repository);
+      if (this.#progress.label !== label) this.#progress = { label, packs: new UploadProgress() };
+      return await work({ label, repository, staging, deadlineMs: deadlineOf(settings) });
     }, scope);
+  }
+
+  /** Opening the repository removes its temporary files and locks, so it stays open for as long as late work uses it. */
+  async #openStaging(repository: TargetRepository): Promise<Staging> {
+    if (!this.#staging?.isFor(repository.target)) {
+      await this.#late.cancel();
+      this.#staged.clear();
+    }
+    if (this.#late.isEmpty) this.#staging = await Staging.open(repository, this.#options);
+    return this.#staging!;
+  }
+
+  /** Deletes the repository after an error, unless late work uses it. */
+  async #discard(): Promise<void> {
+    if (!this.#late.isEmpty) return;
+    this.#staged.clear();
+    await this.#staging!.discard();
+  }
+
+  /** Runs work on volumes. Returns false if it has missed the deadline, and continues in the background. */
+  #inTime(
+    volumes: readonly { name: string }[],
+    { work, deadlineMs, repository: { signal } }: Session & { work(signal: AbortSignal): Promise<void> },
+  ): Promise<boolean> {
+    const names = volumes.map(({ name }) => name);
+    const onLateError = (error: unknown) =>
+      this.#options.log.warn("cannot finish a late offsite backup", {
+        volumes: names,
+        reason: reasonOf(error),
+      });
+    return this.#late.run(work, { volumes: names, deadlineMs, signal, onLateError });
+  }
+
+  /** Names the late volumes that this node is reading or uploading, or all of them if it is waiting. */
+  #lateProblems(late: ReadonlySet<string>, { deadlineMs }: Session): string[] {
+    const active = late.intersection(
+      new Set(this.#options.volumes.operations.list().map(({ volume }) => volume)),
+    );
+    return Array.from(
+      active.size > 0 ? active : late,
+      (name) =>
+        `the backup of volume "${name}" is taking more than ${
+          intervalText(Math.ceil(deadlineMs / 1000))
+        }, and continues in the background`,
+    );
   }
 
   /** Returns this node's named volumes that have data. */
@@ -176,16 +241,43 @@ export class Uploader implements AsyncDisposable {
     return held.filter(({ name }) => volumes.includes(name));
   }
 
+  /** Takes snapshots of the volumes that have none. Adds the names of those that miss the deadline to `late`. Returns the problems. */
+  async #snapshotRest(
+    held: readonly NodeVolume[],
+    { late, ...session }: Session & { late: Set<string> },
+  ): Promise<string[]> {
+    const problems: string[] = [];
+    const tried = new Set(this.#staged.keys());
+    for (const { name } of held) {
+      if (tried.has(name)) continue;
+      const group = this.#withShared([name], held);
+      for (const volume of group) tried.add(volume.name);
+      if (group.some((volume) => late.has(volume.name))) continue;
+      const work = (signal: AbortSignal) =>
+        this.#snapshot(group, { ...session, barrier: () => Promise.resolve([]), signal });
+      try {
+        if (!await this.#inTime(group, { ...session, work })) {
+          for (const volume of group) late.add(volume.name);
+        }
+      } catch (error) {
+        session.repository.signal.throwIfAborted();
+        problems.push(reasonOf(error));
+      }
+    }
+    return problems;
+  }
+
   /** Takes snapshots of volumes at one moment. */
   async #snapshot(
     volumes: readonly NodeVolume[],
-    { label, staging, repository: { signal }, barrier }: Session & Pick<Participant, "barrier">,
+    { label, staging, barrier, signal }: Session & Participant,
   ): Promise<void> {
     const { volumeRecords } = this.#options;
+    for (const { name } of volumes) this.#staged.delete(name);
     for (const { name } of volumes) await this.#options.volumes.confirm(name, signal);
     const requests = volumes.map((volume) => ({
       ...staging.access,
-      files: this.#staged.progress.noting(volume.name, staging.access.files),
+      files: this.#progress.packs.noting(volume.name, staging.access.files),
       volume,
       previous: staging.newestOf(volume.id),
       tags: [`volume=${volume.name}`, `id=${volume.id}`, `backup=${label}`],
@@ -202,133 +294,87 @@ export class Uploader implements AsyncDisposable {
       const { generation, epoch } = volumeRecords.get(id) ?? {};
       const { snapshot } = backups[i];
       const saved = { id, name, snapshot, atMs: BigInt(atMs), workload, target, generation, epoch };
-      this.#staged.volumes.set(
-        name,
-        create(SavedVolumeSchema, { ...saved, isUsed: usedBy !== undefined, context: contexts.get(name) }),
-      );
+      this.#staged.set(name, {
+        label,
+        saved: create(SavedVolumeSchema, {
+          ...saved,
+          isUsed: usedBy !== undefined,
+          context: contexts.get(name),
+        }),
+      });
     }
   }
 
+  /** Copies snapshots to the target. Adds the names of the volumes that miss the deadline to `late`. */
   async #copy(
     volumes: readonly SavedVolume[],
-    { repository, staging, held }: Session & { held: readonly NodeVolume[] },
+    { held, late, ...session }: Session & { held: readonly NodeVolume[]; late: Set<string> },
   ): Promise<void> {
-    const { signal } = repository;
+    const { staging, repository: { signal } } = session;
     try {
-      using progress = this.#staged.progress.follow(volumes, this.#options.volumes.operations);
-      await repository.copyFrom(staging.path, volumes.map(({ snapshot }) => snapshot), progress);
+      for (let rest = volumes; rest.length > 0;) {
+        const deadlineMs = this.#late.isFull ? Infinity : session.deadlineMs;
+        const slow = await this.#copyUntilSlow(rest, { ...session, deadlineMs, signal });
+        if (slow === undefined) break;
+        rest = rest.filter((volume) => volume !== slow);
+        const work = async (signal: AbortSignal) =>
+          void await this.#copyUntilSlow([slow], { ...session, deadlineMs: Infinity, signal });
+        if (!await this.#inTime([slow], { ...session, deadlineMs: 0, work })) late.add(slow.name);
+      }
     } catch (error) {
       // Also for a full target: each further attempt would leave more snapshots here.
-      if (!signal.aborted) await staging.discard();
+      if (!signal.aborted) await this.#discard();
       throw error;
     }
+    if (!this.#late.isEmpty) return;
     await staging.prune(new Set(held.map(({ id }) => id)), signal).catch(async (error) => {
       signal.throwIfAborted();
       this.#options.log.warn("cannot prune the snapshots of offsite backups", { reason: reasonOf(error) });
-      await staging.discard();
+      await this.#discard();
     });
+  }
+
+  /**
+   * Copies snapshots with one restic process, because each process must first load the target's index. Stops at a volume that misses the
+   * deadline, and returns that volume. A later call skips the snapshots that have arrived.
+   */
+  async #copyUntilSlow(
+    volumes: readonly SavedVolume[],
+    { repository: { target }, staging, deadlineMs, signal }: Session & { signal: AbortSignal },
+  ): Promise<SavedVolume | undefined> {
+    const { dir, containerdNamespace } = this.#options;
+    const missed = new AbortController();
+    using scope = new AbortScope([signal, missed.signal]);
+    await using repository = await TargetRepository.open(target, {
+      dir,
+      containerdNamespace,
+      signal: scope.signal,
+    });
+    using progress = this.#progress.packs.follow(volumes, this.#options.volumes.operations);
+    let current: SavedVolume | undefined;
+    let deadline: AbortScope | undefined;
+    try {
+      await repository.copyFrom(staging.path, volumes.map(({ snapshot }) => snapshot), {
+        onPacks(packs) {
+          progress.onPacks(packs);
+          const volume = volumes.find(({ snapshot }) => snapshot.startsWith(packs.snapshot));
+          if (volume === current || missed.signal.aborted) return;
+          current = volume;
+          deadline?.[Symbol.dispose]();
+          deadline = new AbortScope([], { timeoutMs: deadlineMs });
+          deadline.signal.addEventListener("abort", () => missed.abort());
+        },
+      });
+    } catch (error) {
+      if (!missed.signal.aborted || signal.aborted || current === undefined) throw error;
+      return current;
+    } finally {
+      deadline?.[Symbol.dispose]();
+    }
   }
 }
 
 /** Reports whether a recovery starts a workload by itself: replicas and jobs come from their records, and others may have done their work. */
 export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolean {
   return replica === undefined && job === undefined && restart !== "no";
-}
-
-interface StagingOptions {
-  /** This node's directory for offsite backups. */
-  dir: string;
-  /** Fraction of the disk that must stay free. */
-  diskReserve: number;
-}
-
-/**
- * The repository on this node's own disk in which its volumes are backed up before they are copied to the target, so that no workload
- * is paused for a slow or silent target. It keeps only the newest snapshot of each volume, and can be deleted at any time.
- */
-class Staging {
-  readonly restic: Restic;
-  readonly path: string;
-  /** Options with which {@linkcode restic} uses the repository. */
-  readonly access: Pick<VolumeSource, "repository" | "files" | "password">;
-  readonly #dir: string;
-  readonly #store: RepositoryStore;
-  #newest = new Map<string, VolumeBackup>();
-
-  private constructor(
-    { target: { url, recoveryKey }, containerdNamespace }: TargetRepository,
-    { dir, diskReserve }: StagingOptions,
-  ) {
-    const repository = `offsite@${
-      createHash("sha256").update(`${url}\n${recoveryKey}`).digest("hex").slice(0, 16)
-    }`;
-    this.#dir = dir;
-    this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
-    this.restic = new Restic(`${dir}/staging/cache`, { containerdNamespace });
-    this.path = `${this.#store.dir}/${repository}`;
-    this.access = { repository, files: this.#store.files(repository), password: recoveryKey };
-  }
-
-  /** Opens the repository for a target. Creates it if necessary, in place of that for another target. */
-  static async open(target: TargetRepository, options: StagingOptions): Promise<Staging> {
-    const staging = new Staging(target, options);
-    const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
-    if (newest === undefined) {
-      await Staging.remove(options.dir);
-      await target.createSource(staging.path);
-      await staging.keep(new Map());
-      return staging;
-    }
-    staging.#newest = newest;
-    await staging.#store.clean();
-    if ((await Array.fromAsync(staging.access.files.list("locks"))).length > 0) {
-      await staging.restic.run(["unlock"], { ...staging.access, signal: target.signal });
-    }
-    return staging;
-  }
-
-  /** Deletes the repository of a node, if there is one. */
-  static async remove(dir: string): Promise<void> {
-    await removeAll(`${dir}/staging`);
-  }
-
-  /** Returns a volume's newest backup; undefined if it has none. */
-  newestOf(volumeId: string): VolumeBackup | undefined {
-    return this.#newest.get(volumeId);
-  }
-
-  /** Records the newest snapshots of these volumes, by volume id. */
-  async keep(snapshots: ReadonlyMap<string, VolumeBackup>): Promise<void> {
-    this.#newest = new Map([...this.#newest, ...snapshots]);
-    const rows = Array.from(this.#newest, ([id, { snapshot, mount }]) => [id, snapshot, mount]);
-    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify(rows));
-  }
-
-  /** Deletes all but the newest snapshots of these volumes, with their data. */
-  async prune(volumeIds: ReadonlySet<string>, signal: AbortSignal): Promise<void> {
-    const { files } = this.access;
-    this.#newest = new Map([...this.#newest].filter(([id]) => volumeIds.has(id)));
-    await this.keep(new Map());
-    const kept = new Set(this.#newest.values().map(({ snapshot }) => snapshot));
-    const old = (await Array.fromAsync(files.list("snapshots"))).filter(({ name }) => !kept.has(name));
-    for (const file of old) await files.remove(file);
-    if (old.length > 0) await this.restic.run(["prune"], { ...this.access, signal });
-  }
-
-  /** Deletes the repository after an error that may come from damage to it. The next backup reads all files again. */
-  async discard(): Promise<void> {
-    await removeAll(`${this.path}/${NEWEST_FILE}`);
-    await Staging.remove(this.#dir);
-  }
-}
-
-/** Returns undefined if the file is missing or damaged. */
-async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
-  try {
-    const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
-    if (!rows.every(([, snapshot]) => isHash(snapshot))) return undefined;
-    return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
-  } catch {
-    return undefined;
-  }
 }

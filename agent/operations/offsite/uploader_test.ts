@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
+import { readdirSync } from "node:fs";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { until } from "../../../tests/support/until.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
+import { tagOf } from "./snapshots.ts";
 import { newRecoveryKey } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";
 import { Uploader, type UploaderOptions } from "./uploader.ts";
@@ -50,15 +53,61 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
       },
       volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
-      offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
+      offsiteRecords: { required: () => ({ target, everySeconds: 60 }), requireConfirmed() {} },
       contextsOf: () => new Map(),
       nowMs: Date.now,
       log: silentLog,
     })),
   );
 
-  const { volumes, problems } = await uploader.upload("1.1", signal);
+  const { volumes, problems } = await uploader.upload({
+    label: "1.1",
+    pendingVolumes: [],
+    acceptsLate: false,
+  }, signal);
   assert.deepEqual([volumes, problems], [[], [
     'Cannot back up volume "pg": its data was replaced meanwhile',
   ]]);
+});
+
+Deno.test("a volume that misses its deadlines is read and uploaded in the background", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { signal } = new AbortController();
+  const url = `${dir}/target`;
+  const target = { url, credentials: {}, sshKey: "", hostKey: "", recoveryKey: newRecoveryKey() };
+  const repository = stack.use(await TargetRepository.open(target, { dir, signal }));
+  await repository.create();
+  const volume = { id: "1", name: "large", path: `${dir}/large/data` };
+  await Deno.mkdir(volume.path, { recursive: true });
+  await Deno.writeTextFile(`${volume.path}/marker`, "data");
+  // No restic process meets this deadline.
+  const settings = { target, everySeconds: 0 };
+  const uploader = stack.use(
+    new Uploader(fake<UploaderOptions>({
+      dir,
+      diskReserve: 0,
+      manager: { list: () => [], volumes: () => Promise.resolve([volume]), usersOf: () => [] },
+      volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
+      volumeRecords: { get: () => undefined },
+      offsiteRecords: { required: () => settings, requireConfirmed() {} },
+      contextsOf: () => new Map(),
+      nowMs: Date.now,
+      log: silentLog,
+    })),
+  );
+  let count = 0;
+  const upload = (pendingVolumes: string[]) =>
+    uploader.upload({ label: `1.${++count}`, pendingVolumes, acceptsLate: true }, signal);
+
+  let latest = await upload([]);
+  assert.deepEqual([latest.volumes, latest.lateVolumes], [[], ["large"]]);
+  assert.match(latest.problems[0], /volume "large" .* continues in the background/);
+  await until("the volume has arrived", async () => {
+    if (readdirSync(`${url}/snapshots`).length > 0) settings.everySeconds = 3_600;
+    latest = await upload(["large"]);
+    return latest.lateVolumes.length === 0;
+  });
+  const [copy] = await repository.list();
+  assert.deepEqual([copy.original, tagOf(copy, "backup")], [latest.volumes[0].snapshot, "1.1"]);
 });

@@ -37,14 +37,15 @@ export function watchRestore(onProgress: OnProgress): ResticWatch {
   };
 }
 
-/** How many of the packs of a snapshot `restic copy` has read. `snapshot` is the start of its id. */
+/** How many of the packs of a snapshot `restic copy` has read. `snapshot` is the start of its id. `total` is 0 until restic knows it. */
 export type OnPacks = (packs: { snapshot: string; done: number; total: number }) => void;
 
 /** Follows `restic copy`, which counts no bytes, and prints nothing with `--quiet`. */
 export function watchCopy(onPacks: OnPacks): ResticWatch {
   let snapshot = "";
   return watchLines((line) => {
-    snapshot = /^snapshot (\w+) of /.exec(line)?.[1] ?? snapshot;
+    const next = /^snapshot (\w+) of /.exec(line)?.[1];
+    if (next !== undefined) onPacks({ snapshot: snapshot = next, done: 0, total: 0 });
     const [, done, total] = /^\[.* (\d+) \/ (\d+) packs copied/.exec(line) ?? [];
     if (done !== undefined) onPacks({ snapshot, done: Number(done), total: Number(total) });
   });

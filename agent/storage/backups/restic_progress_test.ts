@@ -29,6 +29,6 @@ Deno.test("the progress of restic is read from its status lines", async () => {
   );
   assert.deepEqual(
     await reports(watchCopy, ["snapshot 43c5d3af of [/data] at 2027\n[0:00] 25.00%  1 / 4 packs copied\n"]),
-    [{ snapshot: "43c5d3af", done: 1, total: 4 }],
+    [{ snapshot: "43c5d3af", done: 0, total: 0 }, { snapshot: "43c5d3af", done: 1, total: 4 }],
   );
 });

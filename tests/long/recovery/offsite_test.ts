@@ -9,6 +9,7 @@ import { FIRST_BACKUP_MS } from "../../../agent/storage/backups/limits.ts";
 import { AppStore } from "../../../agent/scheduling/apps/app_store.ts";
 import { CertificateRecords } from "../../../agent/network/certificates/certificate_records.ts";
 import { TargetRepository } from "../../../agent/operations/offsite/target_repository.ts";
+import { WorkloadManager } from "../../../agent/workloads/manager.ts";
 import { pem } from "../../../agent/cluster/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../../agent/cluster/peer/make_certificate.ts";
 import { clientOf, startNodes, type TestNode } from "../../cluster/nodes.ts";
@@ -278,4 +279,53 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.deepEqual([...Deno.readDirSync(`${fresh.dataDir}/offsite/tmp`)], []);
     assert.deepEqual(lab.printed.filter((text) => text.includes(lab.target.secret)), []);
   });
+});
+
+Deno.test("a slow volume delays only its own application, which stays consistent", async () => {
+  await using lab = new Lab(await startTarget("folder"));
+  const [n1, n2] = await lab.start("n1", "n2");
+  await Array.fromAsync(clientOf(n1, AppService).deploy({ application: SHOP }));
+  await lab.json(n2, "spawn single:1 --name single --node n2 --volume texts:/data");
+  for (const [node, volume] of [[n1, "shop_db"], [n2, "shop_web"], [n2, "texts"]] as const) {
+    await write(node, volume, "first");
+  }
+  for (const { running: { cluster, records } } of [n1, n2]) {
+    const knowsAll = () => cluster.core.list().length === 3 && records.list("volume/").length === 3;
+    await until("it knows all workloads and volumes", knowsAll);
+  }
+  await lab.json(n1, "offsite set TARGET --every 1m");
+  const { offsite, volumeRecords } = n1.running;
+  const timeOf = (name: string) => offsite.state()!.volumes.get(volumeRecords.holders(name)[0].id);
+  // Keeps the first pause of n1's workload from beginning.
+  const released = Promise.withResolvers<void>();
+  using hook = new DisposableStack();
+  const { whilePaused } = WorkloadManager.prototype;
+  hook.defer(() => WorkloadManager.prototype.whilePaused = whilePaused);
+  hook.defer(released.resolve);
+  WorkloadManager.prototype.whilePaused = async function (this: WorkloadManager, ...args) {
+    if (this.usersOf("shop_db").length > 0) await released.promise;
+    return await whilePaused.apply(this, args);
+  } as typeof whilePaused;
+
+  const asked = lab.cli(n1, "offsite backup");
+  await until(
+    "the other volume has a backup",
+    () => timeOf("texts") !== undefined && offsite.state()!.problem !== "",
+  );
+  assert.deepEqual([timeOf("shop_db"), timeOf("shop_web")], [undefined, undefined]);
+  assert.match((await lab.cli(n1, "check")).out, /"shop_db"[^]*continues\s+in\s+the\s+background/);
+  const firstMs = timeOf("texts")!;
+  lab.clockMs += 60_000;
+  await until("it has another backup", () => timeOf("texts")! > firstMs);
+
+  released.resolve();
+  await until("the application has a backup", () => {
+    lab.clockMs += 60_000;
+    return timeOf("shop_db") !== undefined;
+  });
+  assert.equal(timeOf("shop_web"), timeOf("shop_db"));
+  const { code, err } = await asked;
+  assert.equal(code, 0, err);
+  await lab.json(n1, "offsite restore shop_db --as restored");
+  assert.equal(await read(n1, "restored"), "first");
 });

@@ -1,0 +1,119 @@
+import { createHash } from "node:crypto";
+import { removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
+import type { VolumeBackup } from "../../storage/backups/consistent_backup.ts";
+import { isHash } from "../../storage/backups/repository.ts";
+import { RepositoryStore } from "../../storage/backups/repository_store.ts";
+import { Restic } from "../../storage/backups/restic.ts";
+import type { Target } from "./target.ts";
+import type { TargetRepository } from "./target_repository.ts";
+
+/** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
+const NEWEST_FILE = "newest.json";
+
+export interface StagingOptions {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
+}
+
+/**
+ * The repository on this node's own disk in which its volumes are backed up before they are copied to the target, so that no workload
+ * is paused for a slow or silent target. It keeps only the newest snapshot of each volume, and can be deleted at any time.
+ */
+export class Staging {
+  readonly restic: Restic;
+  readonly path: string;
+  /** Options with which {@linkcode restic} uses the repository. */
+  readonly access: Pick<VolumeSource, "repository" | "files" | "password">;
+  readonly #dir: string;
+  readonly #store: RepositoryStore;
+  readonly #writing = new Semaphore(1);
+  #newest = new Map<string, VolumeBackup>();
+
+  private constructor(
+    { target, containerdNamespace }: TargetRepository,
+    { dir, diskReserve }: StagingOptions,
+  ) {
+    const repository = stagingName(target);
+    this.#dir = dir;
+    this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
+    this.restic = new Restic(`${dir}/staging/cache`, { containerdNamespace });
+    this.path = `${this.#store.dir}/${repository}`;
+    this.access = { repository, files: this.#store.files(repository), password: target.recoveryKey };
+  }
+
+  /** Opens the repository for a target. Creates it if necessary, in place of that for another target. */
+  static async open(target: TargetRepository, options: StagingOptions): Promise<Staging> {
+    const staging = new Staging(target, options);
+    const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
+    if (newest === undefined) {
+      await Staging.remove(options.dir);
+      await target.createSource(staging.path);
+      await staging.keep(new Map());
+      return staging;
+    }
+    staging.#newest = newest;
+    await staging.#store.clean();
+    if ((await Array.fromAsync(staging.access.files.list("locks"))).length > 0) {
+      await staging.restic.run(["unlock"], { ...staging.access, signal: target.signal });
+    }
+    return staging;
+  }
+
+  /** Deletes the repository of a node, if there is one. */
+  static async remove(dir: string): Promise<void> {
+    await removeAll(`${dir}/staging`);
+  }
+
+  isFor(target: Target): boolean {
+    return this.access.repository === stagingName(target);
+  }
+
+  /** Returns a volume's newest backup; undefined if it has none. */
+  newestOf(volumeId: string): VolumeBackup | undefined {
+    return this.#newest.get(volumeId);
+  }
+
+  /** Records the newest snapshots of these volumes, by volume id. */
+  async keep(snapshots: ReadonlyMap<string, VolumeBackup>): Promise<void> {
+    using _turn = await this.#writing.acquire();
+    this.#newest = new Map([...this.#newest, ...snapshots]);
+    const rows = Array.from(this.#newest, ([id, { snapshot, mount }]) => [id, snapshot, mount]);
+    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify(rows));
+  }
+
+  /** Deletes all but the newest snapshots of these volumes, with their data. */
+  async prune(volumeIds: ReadonlySet<string>, signal: AbortSignal): Promise<void> {
+    const { files } = this.access;
+    this.#newest = new Map([...this.#newest].filter(([id]) => volumeIds.has(id)));
+    await this.keep(new Map());
+    const kept = new Set(this.#newest.values().map(({ snapshot }) => snapshot));
+    const old = (await Array.fromAsync(files.list("snapshots"))).filter(({ name }) => !kept.has(name));
+    for (const file of old) await files.remove(file);
+    if (old.length > 0) await this.restic.run(["prune"], { ...this.access, signal });
+  }
+
+  /** Deletes the repository after an error that may come from damage to it. The next backup reads all files again. */
+  async discard(): Promise<void> {
+    await removeAll(`${this.path}/${NEWEST_FILE}`);
+    await Staging.remove(this.#dir);
+  }
+}
+
+function stagingName({ url, recoveryKey }: Target): string {
+  return `offsite@${createHash("sha256").update(`${url}\n${recoveryKey}`).digest("hex").slice(0, 16)}`;
+}
+
+/** Returns undefined if the file is missing or damaged. */
+async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
+  try {
+    const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
+    if (!rows.every(([, snapshot]) => isHash(snapshot))) return undefined;
+    return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
+  } catch {
+    return undefined;
+  }
+}
