@@ -40,8 +40,8 @@ export interface AgentConfig {
   /** Access log of the proxy: its file, and whether query strings are logged. If absent, requests are not logged. */
   accessLog?: { file: string; hasQueries: boolean };
   /**
-   * Whether to disable the API token, TLS outside loopback, and gossip encryption. If a gossip key is given, gossip is encrypted
-   * nevertheless.
+   * Whether to disable the API token, and TLS outside loopback. On a node without a cluster's keys, it also disables join tokens and,
+   * unless a gossip key is given, gossip encryption.
    */
   insecure: boolean;
   /** API token; by default the one in the data directory, generated at the first start. */

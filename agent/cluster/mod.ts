@@ -5,6 +5,7 @@
  */
 
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { HopEnd } from "../proxy/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import { Members, type NodeKeys } from "./members/mod.ts";
@@ -17,6 +18,7 @@ import {
 } from "./peer/mod.ts";
 import { openRecords, serveRecords } from "./records/mod.ts";
 import type { RecordStore } from "./records/records.ts";
+import { NO_SECRET } from "./records/sealing.ts";
 import { openSecrets, type SecretsOptions } from "./secrets/mod.ts";
 import type { RegistryLogins } from "./secrets/registry_logins.ts";
 import type { WorkloadSecrets } from "./secrets/workload_secrets.ts";
@@ -76,6 +78,8 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   // The records are read before the members are known.
   let known: Members | undefined = undefined;
   const clusterKeys = () => known?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
+  // A node that has run without the cluster's secrets, as with --insecure, has sealed records with a gossip key or with no key.
+  let formerKeys = secrets !== undefined ? [...ring.keys, NO_SECRET] : [];
   const requireSigned = (id: string) => config.requireSigned || known?.enrolled.mustSign(id) === true;
   const certificate = await loadPeerCertificate(dataDir, { nowMs: Date.now() });
   const pins = stack.use(await signatures.openPins(requireSigned));
@@ -85,7 +89,7 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
       dir,
       author: signatures.author,
       verify: signatures.verifyRecord,
-      secrets: clusterKeys,
+      secrets: () => [...clusterKeys(), ...formerKeys],
       isEnforced: () => secrets?.exist === true,
       makeRoom,
       registry,
@@ -110,6 +114,11 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
       log,
     }),
   );
+  if (formerKeys.length > 0) {
+    await records.reseal().then(() => formerKeys = [], (error) => {
+      log.warn("cannot encrypt the records with the cluster's key", { reason: reasonOf(error) });
+    });
+  }
   const { enrolled } = members;
   // Read at a scrape, when the port is open.
   const metrics = new PeerMetrics(registry, {

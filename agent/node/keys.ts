@@ -47,19 +47,21 @@ export interface NodeKeysOptions extends Partial<MachineRoutes> {
  * Loads the keys of this node's cluster. A new node with a join token is first enrolled by a member. A new node without members to
  * join creates a cluster. If a new node has members to join but no join token, throws an Error that names the command to create
  * one.
+ *
+ * With `insecure`, or on loopback, a node that has neither keys nor a join token runs without keys. A node that has keys always uses them.
  */
 export async function openKeys(config: AgentConfig, options: NodeKeysOptions): Promise<NodeKeys> {
   const { cluster, dataDir, insecure } = config;
   const isLocal = isLoopback(cluster.bind.host);
   const loadRing = () => gossipKeys({ dataDir, given: cluster.key, insecure, isLocal });
   const secrets = await ClusterSecrets.open(dataDir);
-  const isOpen = insecure || (isLocal && !secrets.exist);
-  if (cluster.joinToken === undefined && isOpen) return { ring: await loadRing() };
   if (secrets.exist) {
     // The key from the command line may have been rotated since, so a stored one takes precedence.
     const given = await hasGossipKeys(dataDir) ? undefined : cluster.key;
-    return { ring: await gossipKeys({ dataDir, given, insecure: false, isLocal: false }), secrets };
+    const ring = await gossipKeys({ dataDir, given, insecure: false, isLocal: false });
+    return { ring, secrets, mayHaveRunOpen: insecure && cluster.joinToken === undefined };
   }
+  if (cluster.joinToken === undefined && (insecure || isLocal)) return { ring: await loadRing() };
   if (cluster.joinToken !== undefined) {
     const enrolment = await askMembers(config, options);
     const proven = lastingAddress(enrolment.ownHost!, readMachineNetwork(config.entry?.addresses));

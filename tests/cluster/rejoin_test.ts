@@ -1,11 +1,20 @@
 import assert from "node:assert/strict";
 import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { SECRETS_FILE } from "../../agent/cluster/members/cluster_secrets.ts";
 import { KEYRING_FILE } from "../../agent/cluster/members/gossip_keys.ts";
 import { openKeys } from "../../agent/node/keys.ts";
+import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../support/until.ts";
-import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
+import {
+  clientOf,
+  newJoinToken,
+  startNodes,
+  TEST_CONFIG,
+  type TestNode,
+  type TestNodeOptions,
+} from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
 
@@ -100,4 +109,48 @@ Deno.test("a node that lost its records fetches them from the members that it kn
   await Deno.remove(`${kept.config!.dataDir}/cluster/records`);
   const [again] = undo.use(await startNodes(["n2"], () => kept)).nodes;
   await until("they see each other", () => [n1, again].every((node) => alive(node) === "n1,n2"));
+});
+
+Deno.test("with --insecure, a node keeps its keys, and does not leave its open peers", async ({ step }) => {
+  await using undo = new AsyncDisposableStack();
+  const insecure = (kept: TestNodeOptions) => ({
+    ...kept,
+    cluster: {},
+    config: { ...kept.config, insecure: true },
+  });
+  /** Version 0.4.0 ignored the stored keys with that flag. */
+  const asBefore = (kept: TestNodeOptions) => ({ ...insecure(kept), isEnrolled: false });
+  const kept = { n1: await keptNode(undo), n2: await keptNode(undo) };
+  const both = (change: (kept: TestNodeOptions) => TestNodeOptions) =>
+    startNodes(["n1", "n2"], (name) => change(kept[name as "n1" | "n2"]));
+  const startN1 = () => startNodes(["n1"], () => insecure(kept.n1));
+  await (await both((each) => each))[Symbol.asyncDispose]();
+
+  await step("it does not start while a member runs without keys", async () => {
+    await using cluster = await both(asBefore);
+    const [n1] = cluster.nodes;
+    await n1.running.records.put("secret/marker", new Uint8Array([7]), { isSecret: true });
+    await n1.running[Symbol.asyncDispose]();
+    await assert.rejects(startN1(), /nodes that run without keys \(127\..* move .*cluster\.keyring/);
+  });
+
+  await step("the founder and the joiner use their keys, and read what they stored without", async () => {
+    await using cluster = await both(insecure);
+    for (const node of cluster.nodes) {
+      const { insecure, allowsOriginals, gossipEncrypted } = await clientOf(node, NodeService).info({});
+      assert.deepEqual([insecure, allowsOriginals, gossipEncrypted], [true, false, true]);
+    }
+    const { records } = cluster.nodes[0].running;
+    assert.deepEqual([...records.open(records.get("secret/marker")!)], [7]);
+  });
+
+  await step("a peer that has never had keys counts even while it is down", async () => {
+    const open = await startNodes(["n1", "n3"], (name) => name === "n1" ? asBefore(kept.n1) : {});
+    await open[Symbol.asyncDispose]();
+    await assert.rejects(startN1(), /nodes that run without keys/);
+    await Deno.remove(`${kept.n1.config!.dataDir}/${SECRETS_FILE}`);
+    const config = { ...TEST_CONFIG, ...insecure(kept.n1).config };
+    const options = { identity: memoryIdentity(), log: silentLog, signal: new AbortController().signal };
+    assert.deepEqual(await openKeys(config, options), { ring: { keys: [], isNew: false } });
+  });
 });

@@ -36,6 +36,8 @@ export interface CaughtUp {
   cloneReports: number;
   /** Ids of nodes that revoke each other, without a majority for either side. If there are any, no response was used. */
   disputed: string[];
+  /** Addresses of the nodes that run without the cluster's keys. Nothing authenticates that answer. */
+  withoutKeys: HostPort[];
 }
 
 /**
@@ -47,10 +49,12 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
   const denying: string[] = [];
   const reportingClone: string[] = [];
+  const withoutKeys: HostPort[] = [];
   const answers = await Promise.all(
     addresses.map((address) =>
       places.run(() => requestEnrolment(address, options)).catch((error) => {
         if (error instanceof EnrolError && error.refusal === "denied") denying.push(error.by ?? "");
+        else if (error instanceof EnrolError && error.refusal === "no-secret") withoutKeys.push(address);
         else if (error instanceof EnrolError && error.refusal === "clone") {
           reportingClone.push(error.by ?? "");
         } else {log.debug("cannot fetch the cluster's keys from a member", {
@@ -66,7 +70,7 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
       .map(({ key, writer }) => ({ target: key.slice(DENIED_PREFIX.length), writer, reporter }))
   );
   const { revoked, disputed } = judgeDenials(reported, addresses.length);
-  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed };
+  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed, withoutKeys };
   const isTrusted = (nodeId: string) => !revoked.has(nodeId) && isMember(nodeId);
   const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
   const received = () =>
@@ -76,7 +80,7 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   const valid = trusted();
   await merge(received());
   const cloneReports = new Set(reportingClone.filter(isTrusted)).size;
-  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed };
+  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed, withoutKeys };
 }
 
 function isDenial({ key }: Record): boolean {

@@ -38,7 +38,7 @@ export interface GossipKeys {
  * path of the key ring file.
  *
  * If no key is given:
- * - With `insecure`, encryption is disabled, even if there are stored keys.
+ * - With `insecure`, encryption is disabled, even if there are stored keys. An enrolled node never sets it.
  * - Otherwise, the stored keys are used. If there are none, a key is generated, unless gossip is bound to loopback.
  */
 export async function gossipKeys(options: GossipKeyOptions): Promise<GossipKeys> {

@@ -20,7 +20,7 @@ import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { catchUp, type CaughtUp } from "./catch_up.ts";
 import { describeClone, markAsClone, refuseClone } from "./clone_mark.ts";
 import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
-import type { ClusterSecrets } from "./cluster_secrets.ts";
+import { type ClusterSecrets, SECRETS_FILE } from "./cluster_secrets.ts";
 import type { Enrolment } from "./enrol_client.ts";
 import { EnrolServer } from "./enrol_server.ts";
 import { EnrolledNodes } from "./enrolled_nodes.ts";
@@ -29,6 +29,7 @@ import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
 import { KnownAddresses } from "./known_addresses.ts";
 import { memberDigest } from "./member_records.ts";
 import { FormerMemberError } from "./removal_mark.ts";
+import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { RELEASE_FOLDERS } from "../../spec/advice.ts";
 
 /** File with the last known addresses of the other members. */
@@ -66,6 +67,8 @@ export interface NodeKeys {
    * `Members.open` stores its content.
    */
   enrolment?: Enrolment;
+  /** Whether version 0.4.0 would ignore the stored keys with this node's flags, and so may have run it in a cluster without keys. */
+  mayHaveRunOpen?: boolean;
 }
 
 /** Gossip, as {@linkcode Members} uses it; see `SerfMember`. */
@@ -204,7 +207,8 @@ export class Members implements AsyncDisposable {
     if (!own.enrolled.isEnforced) return own;
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
     const asked = enrolment === undefined ? addresses.all.keys() : [];
-    const { isRevoked, cloneReports, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
+    const { isRevoked, cloneReports, disputed, withoutKeys } = await own.#catchUp(asked, START_ANSWER_MS);
+    if (options.keys.mayHaveRunOpen) own.#refuseOpenPeers(withoutKeys);
     if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
     if (isRevoked || own.enrolled.isDenied(node.id)) {
@@ -341,7 +345,9 @@ export class Members implements AsyncDisposable {
   async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<CaughtUp> {
     const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
-    if (addresses.length === 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed: [] };
+    if (addresses.length === 0) {
+      return { answers: [], isRevoked: false, cloneReports: 0, disputed: [], withoutKeys: [] };
+    }
     using deadline = new AbortScope([], { timeoutMs });
     const outcome = await catchUp(addresses, {
       node,
@@ -384,6 +390,25 @@ export class Members implements AsyncDisposable {
     records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
       log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
     });
+  }
+
+  /**
+   * Throws an Error if this node's peers run without keys, because it would lose contact with them. `answered` are those that have
+   * said so. A peer that was never enrolled counts even if it is down.
+   */
+  #refuseOpenPeers(answered: readonly HostPort[]): void {
+    const { enrolled } = this;
+    const unenrolled = [...this.#addresses.all].filter(([id]) =>
+      !enrolled.isMember(id) && !enrolled.isDenied(id)
+    );
+    const peers = new Set([...answered, ...unenrolled.map(([, address]) => address)].map(formatHostPort));
+    if (peers.size === 0) return;
+    throw new Error(
+      `Cannot start with --insecure: this node has a cluster's keys, which that flag no longer turns off. It would lose contact ` +
+        `with the nodes that run without keys (${someOf([...peers])}). ` +
+        "To require join tokens, restart all nodes without --insecure, and give a join token to each that never had one. " +
+        `To keep the cluster open to every machine, move ${this.#options.dataDir}/${SECRETS_FILE} out of its directory. Then upgrade again`,
+    );
   }
 
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {

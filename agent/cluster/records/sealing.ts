@@ -61,14 +61,16 @@ export function reseal(record: SignedRecord, keys: SealingKeys): SignedRecord {
   return { ...record, ...encrypt(decrypt(record, keys), { ...record, sealing }) };
 }
 
-/** Derives the sealing keys with HKDF from the secrets that all members share, or from an all-zero secret if there are none. */
+/** The secret of a cluster that has no keys. */
+export const NO_SECRET: Uint8Array = new Uint8Array(KEY_BYTES);
+
+/** Derives the sealing keys with HKDF from the secrets that all members share, or from {@linkcode NO_SECRET} if there are none. */
 export function derivedKeys(secrets: () => readonly Uint8Array[]): SealingKeys {
-  const none = [new Uint8Array(KEY_BYTES)];
   // A derivation costs more than the decryption of a record.
   let known = new Map<string, SealingKey>();
   const all = () => {
     const given = secrets();
-    known = new Map((given.length === 0 ? none : given).map((secret) => {
+    known = new Map((given.length === 0 ? [NO_SECRET] : given).map((secret) => {
       const text = secret.toHex();
       return [text, known.get(text) ?? derive(secret)];
     }));

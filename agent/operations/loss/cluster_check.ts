@@ -74,6 +74,7 @@ import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { Settings } from "../settings/mod.ts";
 import { domainsOf, resolveDomains } from "./domain_addresses.ts";
 import { addRefusals, type RefusalsOptions } from "./refusals.ts";
+import { type InsecureNode, openAccessFindings } from "./core/open_access.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { imagesOf, mountedImages } from "../../spec/mounted_images.ts";
 
@@ -94,6 +95,8 @@ const MAX_OWN_ADDRESSES = 64;
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
+  /** Absent unless this node runs with `--insecure`. */
+  insecure?: InsecureNode;
   probed: Pick<ProbedFindings, "set" | "needsTrials">;
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
@@ -295,6 +298,7 @@ export class ClusterCheck {
       ...entryFindings(snapshot, domains),
       ...visitorFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
+      ...openAccessFindings(this.#options.insecure),
     ];
   }
 

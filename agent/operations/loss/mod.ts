@@ -118,7 +118,15 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
   });
   const limits = async () => [...await limitUses(options), ...storeLimits(records)];
   const probed = new ProbedFindings(Date.now());
+  const insecure = {
+    name: nodeName,
+    isEnrolled: enrolled.isEnforced,
+    hasGossipKey: membership.isEncrypted,
+    gossipHost: config.bind.host,
+    apiHosts: [options.config.grpcBindAddr.host, options.config.httpBindAddr.host],
+  };
   const check = new ClusterCheck({
+    insecure: options.config.insecure ? insecure : undefined,
     probed,
     ports: options.ports,
     config,

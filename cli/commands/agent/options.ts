@@ -98,7 +98,12 @@ function addApiOptions(command: Command) {
     .addOption(
       new Option("--token <token>", "API token (default: made at first start, kept in the data dir)"),
     )
-    .addOption(new Option("--insecure", "serve the API without requiring a token"));
+    .addOption(
+      new Option(
+        "--insecure",
+        "serve the API without a token or TLS; a node that has no cluster keys yet also lets any machine join without a join token",
+      ),
+    );
 }
 
 /** Adds the options for this node: its identity, data and log. */
