@@ -82,7 +82,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     assert.match(await call("AppService/ReservePaths", { ...admin, ...reservation }), /only root/);
     await call("AppService/ReservePaths", { token: ROOT, ...reservation });
     const early = application("early", { type: "bind", source: "~/early", target: "/app", readOnly: true });
-    assert.match(await call("AppService/Deploy", { ...operator, application: early }), /root.s latest/);
+    assert.match(await call("AppService/Deploy", { ...operator, application: early }), /mounts more/);
     assert.match(
       await call("AppService/GetFolders", { token: ROOT, application: "shop" }),
       /has_?reserved_?paths":true/i,
@@ -289,7 +289,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       sources: { localMounts: [{ service: "web", target: "/a", path: "a" }] },
     };
     // The refusal must not tell that the guess is wrong.
-    assert.match(await call("AppService/Deploy", { ...operator, application: guess }), /closed to tokens/);
+    assert.match(await call("AppService/Deploy", { ...operator, application: guess }), /mounts more/);
     assert.match(await call("VolumeService/SetAside", { ...operator, name }), /role admin/);
     assert.match(
       await call("BackupService/Restore", { ...admin, volume: "any", newName: name }),

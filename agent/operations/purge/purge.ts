@@ -17,6 +17,7 @@ import { isScheduledRunOf } from "../../scheduling/apps/inventory/other_users.ts
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
+import { limitsTokens } from "../../spec/home/project_home.ts";
 import { isPurgeable } from "../../spec/purge.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
@@ -210,6 +211,8 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     home: undefined,
     trustsTokens: false,
     rootMounts: [],
+    // The nodes still allow the paths to an application with this name.
+    hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
     mounts: [],
     copyId: "",

@@ -90,7 +90,7 @@ import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { Preflight } from "./preflight.ts";
 import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
-import { checkAuthor, checkReleases } from "./home/token_changes.ts";
+import { type Author, checkAuthor, checkReleases } from "./home/token_changes.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
 import { withHomeTies } from "./home/staying_services.ts";
@@ -703,10 +703,10 @@ export class AppChanges {
       const { revision, key, contents, project, isNew } = this.#revise(name, {
         inherited,
         current,
+        author,
         ...wanted,
         services: images.services,
       }, options);
-      checkReleases(name, { ...author, store, releases: revision.services });
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
       const notes = dataNotes(revision.services.map(({ service }) => service!), {
         changes,
@@ -910,7 +910,7 @@ export class AppChanges {
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
   #revise(
     name: string,
-    next: Next & { current: Current | undefined; inherited: InheritedNames },
+    next: Next & { current: Current | undefined; inherited: InheritedNames; author: Author },
     { by, client, isDryRun, takeOver }: ChangeOptions,
   ) {
     const { store, core, newId, nowMs } = this.#options;
@@ -953,6 +953,8 @@ export class AppChanges {
       liveNodes: this.#options.view.liveNodes(),
       newId,
     });
+    // Before the checks of the role, whose remedy would not help.
+    checkReleases(name, { ...next.author, store, releases });
     for (const release of releases) {
       const template = release.service!.template!;
       const isStarted = startsReplicas(release, earlier);
