@@ -84,6 +84,9 @@ export class AppStates {
     return this.#downtimes.observe(name, {
       services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
       observed: observe(core.replicas(name), rollout),
+      stoppedForUpdate: rollout?.phase === "rolling"
+        ? store.revision(name, rollout.revision)?.stoppedServices
+        : [],
       nowMs: performance.now(),
     });
   }

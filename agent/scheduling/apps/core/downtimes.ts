@@ -15,7 +15,13 @@ export class Downtimes {
    */
   observe(
     application: string,
-    { services, observed, nowMs }: { services: readonly ServiceRelease[]; observed: Observed; nowMs: number },
+    { services, observed, stoppedForUpdate = [], nowMs }: {
+      services: readonly ServiceRelease[];
+      observed: Observed;
+      /** See `AppRevision.stopped_services`. These count as down, unlike the services that an operator has stopped. */
+      stoppedForUpdate?: readonly string[];
+      nowMs: number;
+    },
   ): Trouble[] {
     const before = this.#sinceMs.get(application);
     const after = new Map<string, number>();
@@ -29,7 +35,8 @@ export class Downtimes {
       const { name } = service!;
       const instances = present.get(name) ?? [];
       const ids = [...replicaIds, ...instances.map(({ workload }) => workload.id)];
-      const isStopped = replicaIds.every((id) => observed.suspendedIds?.includes(id));
+      const isStopped = !stoppedForUpdate.includes(name) &&
+        replicaIds.every((id) => observed.suspendedIds?.includes(id));
       if (isStopped || ids.some((id) => isAvailable(id, observed))) return [];
       // An agent that has just started cannot tell that the interruption is brief.
       after.set(name, before === undefined ? -Infinity : before.get(name) ?? nowMs);

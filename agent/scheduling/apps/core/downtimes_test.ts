@@ -8,13 +8,13 @@ import { observe } from "./troubles.ts";
 const services = [create(ServiceReleaseSchema, { service: { name: "db" }, replicaIds: ["old"] })];
 
 /** Returns a function that shows one agent the only replica of a service, and returns the troubles. */
-function watch(suspendedIds: string[] = []) {
+function watch(suspendedIds: string[] = [], stoppedForUpdate: string[] = []) {
   const downtimes = new Downtimes();
   return (nowMs: number, state: { id: string; status: string }) => {
     const workload = create(WorkloadStateSchema, { ...state, sourceRequest: { replica: { service: "db" } } });
     const instance = { nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload };
     const observed = { ...observe([instance], undefined), suspendedIds };
-    return downtimes.observe("shop", { services, observed, nowMs }).map(({ text }) => text);
+    return downtimes.observe("shop", { services, observed, stoppedForUpdate, nowMs }).map(({ text }) => text);
   };
 }
 
@@ -32,4 +32,10 @@ Deno.test("an update is an outage only while it leaves a service down for long",
 Deno.test("a new agent reports an interruption at once, unless the service was stopped", () => {
   assert.equal(watch()(0, { id: "new", status: "starting" }).length, 1);
   assert.deepEqual(watch(["old"])(0, { id: "old", status: "stopped" }), []);
+});
+
+Deno.test("a service that was stopped for the copies of an update counts as down", () => {
+  assert.deepEqual(watch(["old"], ["db"])(0, { id: "old", status: "stopped" }), [
+    `"db" is down during a rollout: it is stopped`,
+  ]);
 });
