@@ -59,6 +59,10 @@ export async function backups(given: string | undefined, options: Options, io: I
   return exitCode.ok;
 }
 
+/** A service that lacks its path advises creating it, which would start the service without its restored files. */
+const RENAMED_PATH_ADVICE =
+  'If a mounted path was added or renamed after this backup, do not create it. Run "hypercore up" to deploy the restored Compose file.';
+
 /** Runs `hypercore restore APP`. Fails also if the data is restored, but a path cannot be read or a service does not serve. */
 export async function restore(
   given: string | undefined,
@@ -105,7 +109,10 @@ export async function restore(
       : formatLines(text),
   );
   if (problems.length === 0) return exitCode.ok;
-  await io.err(formatLines([`The volumes are restored, but ${problems.join("; ")}`]));
+  await io.err(formatLines([
+    `The volumes are restored, but ${problems.join("; ")}`,
+    ...folders.length === 0 ? [] : [RENAMED_PATH_ADVICE],
+  ]));
   return exitCode.failed;
 }
 

@@ -65,6 +65,16 @@ Deno.test("restore asks if a restore point records no images, and --yes answers"
   assert.deepEqual([confirmed.code, accepted], [0, [true]]);
 });
 
+Deno.test("restore advises up if a service fails on a restored managed directory", async () => {
+  const apps = {
+    listBackups: () => ({ moments: [moment], coveredFolders: { shop_files: "/srv/shop" } }),
+    restore: () => ({ atMs, problems: ["shop/web.1 is backing-off"] }),
+  };
+  const { code, err } = await against({ apps }, ["restore", "shop", "--yes"]);
+  assert.match(err, /backing-off\n.*do not create it\. Run "hypercore up"/);
+  assert.equal(code, 1);
+});
+
 Deno.test("apps shows that an application was restored", async () => {
   const services = [{ name: "db", restoredAtMs: { shop_db: atMs } }];
   const apps = { list: () => ({ applications: [{ name: "shop", status: "running", services }] }) };
