@@ -92,7 +92,8 @@ function upAfter(edit: (file: Definition) => void, isPossible = isInCluster): Co
 function restoreOf(index: number): Command {
   return {
     weight: 8,
-    isPossible: (model) => isInCluster(model) && model.points.length > index + 1 && model.points.length > 0,
+    isPossible: (model) =>
+      isInCluster(model) && model.points.length > Math.max(0, index + 1) && !losesPath(model, index),
     apply: (model) => restore(model, model.points.at(index)!),
     needsQuiet: true,
     syncs: 120,
@@ -219,6 +220,13 @@ const TABLE = {
   },
   "restore": restoreOf(-1),
   "restore-oldest": restoreOf(0),
+  // This restore cannot start `web`, and must advise `up`. It is rare, because it waits two minutes for the service.
+  "restore-before-rename": {
+    ...restoreOf(-1),
+    weight: 1,
+    isPossible: (model) => isInCluster(model) && losesPath(model, -1),
+    syncs: undefined,
+  },
   "remove-db-volume": removalOf("db"),
   "remove-mail-volume": removalOf("mail"),
   "purge": {
@@ -315,9 +323,18 @@ function restore(model: Model, point: RestorePoint): void {
   model.isUpdated = false;
   if (services.db && deployed.version !== point.version) services.db = "stopped";
   if (!isManaged(model)) return;
-  // A managed directory goes back as a whole, with its Compose file. The path that `web` mounts can then be missing.
+  // A managed directory goes back as a whole, with its Compose file.
   model.file = { ...point.file };
-  if (services.web && deployed.isDirectoryRenamed !== point.file.isDirectoryRenamed) services.web = "unknown";
+  if (services.web === "running" && deployed.isDirectoryRenamed !== point.file.isDirectoryRenamed) {
+    services.web = "unknown";
+  }
+}
+
+/** Reports whether a restore would remove the path that the running `web` mounts, because it has been renamed since the backup. */
+function losesPath(model: Model, index: number): boolean {
+  const { points, deployed, services } = model;
+  const wasRenamed = points.at(index)?.file.isDirectoryRenamed === !deployed.isDirectoryRenamed;
+  return isManaged(model) && wasRenamed && (services.web === "running" || services.web === "unknown");
 }
 
 function purge(model: Model): void {

@@ -164,6 +164,13 @@ export class Owner {
         const time = this.#backupTimes.at(name === "restore" ? -1 : 0);
         return void await this.#insist(`hypercore restore ${this.#name} --yes --at ${time}`);
       }
+      case "restore-before-rename": {
+        const { output } = await this.#run(
+          `hypercore restore ${this.#name} --yes --at ${this.#backupTimes.at(-1)}`,
+        );
+        if (output.includes(" is restored as of ") && output.includes('"hypercore up"')) return;
+        throw new Violation("working site", "the restore fails, or does not advise a deployment");
+      }
       case "remove-db-volume":
         return void await this.#insist(`hypercore volume remove ${this.#name}_data`);
       case "remove-mail-volume":

@@ -1,4 +1,5 @@
 import type { ModelCluster } from "./cluster.ts";
+import { COMMANDS } from "./model.ts";
 import { Owner } from "./owner.ts";
 import { formatStep, type Sequence, type Step } from "./sequence.ts";
 import { Violation } from "./violation.ts";
@@ -41,7 +42,10 @@ export async function play(
     return owner.take(step);
   };
   try {
-    for (const step of sequence.steps) await take(step);
+    for (const step of sequence.steps) {
+      // Advice can have made the owner edit the Compose file, which the generator could not foresee.
+      if (COMMANDS[step.name].isPossible(owner.model)) await take(step);
+    }
     // Only a running service shows its data.
     const { place, services, data } = owner.model;
     if (
