@@ -25,7 +25,7 @@ export interface Sequence {
   steps: readonly Step[];
 }
 
-/** Number of steps in a random sequence. */
+/** Default number of steps in a random sequence. */
 const STEPS = 12;
 /** Share of the repeatable commands that are interrupted. */
 const KILL_SHARE = 0.2;
@@ -36,11 +36,14 @@ const SETUP_CHOICES: readonly Setup[] = ["mirrored", "mirrored", "mirrored", "ba
 const NAMES = Object.keys(COMMANDS) as CommandName[];
 
 /** Returns the sequence of a seed. `without` is a pattern of the commands that it must not contain. */
-export function randomSequence(seed: number, { without }: { without?: RegExp } = {}): Sequence {
+export function randomSequence(
+  seed: number,
+  { without, length = STEPS }: { without?: RegExp; length?: number } = {},
+): Sequence {
   const random = seededRandom(seed);
   const model = newModel(SETUP_CHOICES[random.int(SETUP_CHOICES.length)]);
   const steps: Step[] = [];
-  while (steps.length < STEPS) {
+  while (steps.length < length) {
     const choices = NAMES.filter((name) => COMMANDS[name].isPossible(model) && !without?.test(name))
       .flatMap((name) => Array<CommandName>(COMMANDS[name].weight).fill(name));
     if (choices.length === 0) break;

@@ -1,0 +1,22 @@
+/** The short form of the model-based test. See docs/development/model-test.md. */
+import assert from "node:assert/strict";
+import { ModelCluster } from "./cluster.ts";
+import { play } from "./play.ts";
+import { formatSequence, randomSequence } from "./sequence.ts";
+
+/** One mirrored project that is restored after `down -v`, and one whose data file is copied. Choose new seeds if the commands change. */
+const SEEDS = [767, 1903];
+/** Docker, power cuts and a failing restore take too long for the gate. */
+const WITHOUT = /compose|docker|reboots|dies|before-rename/;
+const STEPS = 8;
+
+Deno.test("random commands of an owner leave the data as the model expects", async (t) => {
+  await using cluster = await ModelCluster.start();
+  for (const [number, seed] of SEEDS.entries()) {
+    const sequence = randomSequence(seed, { without: WITHOUT, length: STEPS });
+    await t.step(`seed ${seed}, ${formatSequence(sequence)}`, async () => {
+      const failure = await play(cluster, sequence, { number });
+      assert(failure === undefined, `${failure?.transcript}\n${failure?.violation.message}`);
+    });
+  }
+});
