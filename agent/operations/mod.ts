@@ -91,6 +91,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
   }));
   const { backupRecords, restorer } = backups;
   stack.add(openPurge({
+    config: config.cluster,
     nodeId,
     core: cluster.core,
     recordSync: cluster.recordSync,

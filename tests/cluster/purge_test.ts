@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { AppFoldersSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { PurgeService } from "../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, isolate, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("remove --purge deletes all that an application owns, and nothing else", async (t) => {
-  await using cluster = await startNodes(["n1", "n2"]);
+  await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
   const { nodes } = cluster;
   const [n1, n2] = nodes;
   for (const { engine } of nodes) engine.onExec = withoutShell();
@@ -90,4 +92,60 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
       );
     },
   );
+
+  await t.step("a volume that two applications declare goes with the second one", async () => {
+    await deploy("blog", ["media"]);
+    await run("down blog");
+    await deploy("forum", ["media"]);
+    assert.match(
+      await run("remove --purge --yes blog"),
+      /media stays, because it is used by application "forum"/,
+    );
+    await run("remove --purge --yes forum");
+    assert.deepEqual(await volumeNames(), ["shop_external"]);
+  });
+
+  await t.step("set-aside data keeps its owner after the volume from which it came is deleted", async () => {
+    const setAside = "uploads-20270101-000000";
+    await deploy("copier", [setAside], [setAside]);
+    await run("remove --purge --yes copier");
+    await deploy("gallery", ["uploads"]);
+    await run("down gallery");
+    const volumeIds = n1.running.volumeRecords.holders("uploads").map(({ id }) => id);
+    await clientOf(n1, PurgeService).purge({ application: "gallery", volumeIds });
+    assert.deepEqual(await volumeNames(), ["shop_external", setAside]);
+    await run("remove --purge --yes gallery");
+    assert.deepEqual(await volumeNames(), ["shop_external"]);
+  });
+
+  await t.step("nothing is left once root has cleared each node", async () => {
+    const store = new AppStore(n1.running.records);
+    const dockerMigration = { node: "n2", nodeId: n2.running.cluster.membership.self.id };
+    const volumes = [{ node: "n1", path: "/srv/cal", volume: "cal.srv.cal--node" }];
+    await store.putFolders("cal", create(AppFoldersSchema, { dockerMigration, volumes }));
+    const remainsAfter = async (node: typeof n1, isNodeCleared: boolean) => {
+      await clientOf(node, PurgeService).purge({ application: "cal", isNodeCleared });
+      const { docker, convertedPaths } = await clientOf(node, AppService).getInventory({
+        application: "cal",
+      });
+      return [docker?.node?.name, convertedPaths.length];
+    };
+    assert.deepEqual(await remainsAfter(n2, false), ["n2", 1]);
+    assert.deepEqual(await remainsAfter(n2, true), [undefined, 1]);
+    assert.deepEqual(await remainsAfter(n1, true), [undefined, 0]);
+    assert(!store.isKnown("cal"));
+  });
+
+  await t.step("a node that is cut off deletes nothing", async () => {
+    await run("secret set mail_key", { stdin: "value" });
+    const heal = isolate(n1, [n2]);
+    const api = `127.0.0.1:${n1.running.apiAddress.port}`;
+    const { code, err } = await runCli(["remove", "--purge", "--yes", "mail", "--api", api]);
+    assert.equal(code, 1);
+    assert.match(err, /cannot tell who else uses the data/);
+    const purge = clientOf(n1, PurgeService).purge({ application: "mail", secrets: ["mail_key"] });
+    await assert.rejects(purge, /cannot tell who else uses the data/);
+    assert(n1.running.records.get("secret/mail_key"));
+    heal();
+  });
 });

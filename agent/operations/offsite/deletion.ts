@@ -11,7 +11,7 @@ import type {
   SavedRecord,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { isNamedAfter } from "../../../runtime/volumes/names.ts";
+import { isNamedAfter, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
 import { secretNameOf } from "../../spec/secrets.ts";
 import { isRecordOf } from "./saved_records.ts";
@@ -32,18 +32,23 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
-  for (const { id } of backupsIn(snapshots)) {
-    const before = await repository.readCluster(id);
-    const after = withoutApplication(before, deletion);
-    if (after.volumes.length === before.volumes.length && after.records.length === before.records.length) {
-      continue;
+  // An interrupted deletion has left both descriptions of a backup. A third one would make the oldest backup expire early.
+  for (const backups of Map.groupBy(backupsIn(snapshots), ({ label }) => label).values()) {
+    const outdated: { id: string; after: SavedCluster }[] = [];
+    for (const { id } of backups) {
+      const before = await repository.readCluster(id);
+      const after = withoutApplication(before, deletion);
+      if (after.volumes.length < before.volumes.length || after.records.length < before.records.length) {
+        outdated.push({ id, after });
+      }
     }
-    const { tags } = snapshots.find((snapshot) => snapshot.id === id)!;
+    replaced.push(...outdated.map(({ id }) => id));
+    if (outdated.length < backups.length) continue;
+    const { tags } = snapshots.find(({ id }) => id === outdated[0].id)!;
     await repository.writeCluster(
-      after,
+      outdated[0].after,
       tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
     );
-    replaced.push(id);
   }
   // The descriptions go first, so that an interruption leaves no backup without its parts.
   await repository.forget(replaced);
@@ -63,7 +68,8 @@ function isDeletedVolume(
   { id, name }: { id: string; name: string },
   { application, volumeIds, keptVolumes }: Deletion,
 ): boolean {
-  return volumeIds.includes(id) || (isNamedAfter(application, name) && !keptVolumes.includes(name));
+  const isKept = keptVolumes.includes(name) || keptVolumes.includes(setAsideFrom(name) ?? "");
+  return volumeIds.includes(id) || (isNamedAfter(application, name) && !isKept);
 }
 
 function isDeletedRecord(record: SavedRecord, { application, keptSecrets }: Deletion): boolean {

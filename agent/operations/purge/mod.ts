@@ -8,6 +8,7 @@ import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName } from "../../rpc/principal.ts";
+import { fetchCurrentRecords } from "./current_records.ts";
 import { Purge, type PurgeOptions } from "./purge.ts";
 
 /** Opens the service that deletes the data of applications. */
@@ -15,12 +16,17 @@ export function openPurge(options: PurgeOptions): Feature {
   return {
     clientApis: [clientApi(PurgeService, {
       methods: {
+        async prepare({ application }, { signal }) {
+          await fetchCurrentRecords(`purge "${application.slice(0, 64)}"`, { ...options, signal });
+          return {};
+        },
         purge: async (request, context) => ({
           problems: await new Purge(request, { ...options, by: clientName(context), signal: context.signal })
             .run(),
         }),
       },
       access: {
+        prepare: { role: "admin" },
         purge: { role: "admin", recorded: { fields: ["application", "offsite"] }, freesSpace: true },
       },
     })],

@@ -1,8 +1,10 @@
+import { create } from "@bufbuild/protobuf";
 import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type {
-  Inventory,
-  InventoryVolume,
-  PurgeRequest,
+import {
+  AppClaimsSchema,
+  type Inventory,
+  type InventoryVolume,
+  type PurgeRequest,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -23,16 +25,17 @@ import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { DeleteApplication } from "../offsite/deletion.ts";
+import { fetchCurrentRecords, type RecordSources } from "./current_records.ts";
 
 /** How long the node of a volume may take to learn that its last user has gone, milliseconds. */
 const RELEASE_MS = 10_000;
 /** Pause between two attempts to delete such a volume, milliseconds. */
 const RETRY_MS = 250;
 
-export interface PurgeOptions {
+export interface PurgeOptions extends RecordSources {
   nodeId: string;
-  core: Pick<ClusterCore, "list">;
-  recordSync: Pick<RecordSync, "catchUpAll">;
+  core: RecordSources["core"] & Pick<ClusterCore, "list">;
+  recordSync: RecordSources["recordSync"] & Pick<RecordSync, "catchUpAll">;
   apps: Pick<Apps, "store" | "inventory" | "locks" | "calls">;
   registers: Pick<Registers, "records" | "publish">;
   backupRecords: Pick<BackupRecords, "hasKey">;
@@ -62,6 +65,7 @@ export class Purge {
     checkAppName(application, action);
     const lock = await apps.locks.take(application, { action, by, signal });
     try {
+      await fetchCurrentRecords(action, this.#options);
       const inventory = apps.inventory.of(application);
       if (inventory.isDeployed) {
         throw refusal(
@@ -70,6 +74,7 @@ export class Purge {
           "it has been deployed again; repeat the command to delete it anyway",
         );
       }
+      if (this.#request.isNodeCleared) await this.#markDockerPurged(inventory);
       await this.#deleteSchedules(inventory);
       await this.#deleteVolumes(inventory);
       await this.#deleteSecrets(inventory);
@@ -79,6 +84,15 @@ export class Purge {
     } finally {
       await lock.release(nodeId);
     }
+  }
+
+  /** Keeps a purge on another node from asking for root on this one again. */
+  async #markDockerPurged({ docker }: Inventory): Promise<void> {
+    const { apps: { store, inventory }, nodeId } = this.#options;
+    const { application } = this.#request;
+    if (docker?.node?.id !== nodeId) return;
+    const dockerMigration = { ...inventory.migration(application)!, isPurged: true };
+    await store.putFolders(application, { ...store.folders(application), dockerMigration });
   }
 
   async #deleteSchedules({ schedules }: Inventory): Promise<void> {
@@ -101,7 +115,7 @@ export class Purge {
     const isAgreed = ({ volume }: { volume: string }) =>
       volumes.every((each) => each.name !== volume || agreed.includes(each));
     if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);
-    if (hasOffsiteTarget) await this.#rememberForOffsite(agreed);
+    await this.#rememberOwner(volumes.filter(isPurgeable), { hasOffsiteTarget });
     for (const volume of agreed) {
       await this.#attempt(async () => {
         await this.#deleteData(volume);
@@ -110,14 +124,26 @@ export class Purge {
     }
   }
 
-  /** Once a volume is deleted, only its name tells whose it was. This stores the ids of the volumes whose names do not. */
-  async #rememberForOffsite(volumes: readonly InventoryVolume[]): Promise<void> {
+  /**
+   * Stores the ids of the volumes whose names do not tell their owner. Set-aside data would otherwise lose its owner with the volume from
+   * which it came, and offsite backups outlive both.
+   */
+  async #rememberOwner(
+    volumes: readonly InventoryVolume[],
+    { hasOffsiteTarget }: { hasOffsiteTarget: boolean },
+  ): Promise<void> {
     const { store } = this.#options.apps;
     const { application } = this.#request;
-    const stored = store.folders(application);
     const ids = volumes.filter(({ name }) => !isNamedAfter(application, name)).map(({ id }) => id);
-    const purgedVolumeIds = [...new Set([...stored.purgedVolumeIds, ...ids])];
-    await store.putFolders(application, { ...stored, purgedVolumeIds });
+    if (ids.length === 0) return;
+    const stored = store.folders(application);
+    const { claims = create(AppClaimsSchema), purgedVolumeIds } = stored;
+    const extended = (earlier: readonly string[]) => [...new Set([...earlier, ...ids])];
+    await store.putFolders(application, {
+      ...stored,
+      claims: { ...claims, declaredVolumeIds: extended(claims.declaredVolumeIds) },
+      purgedVolumeIds: hasOffsiteTarget ? extended(purgedVolumeIds) : purgedVolumeIds,
+    });
   }
 
   async #deleteData({ id, name, createdAtMs, node }: InventoryVolume): Promise<void> {
@@ -154,36 +180,44 @@ export class Purge {
     const { application } = this.#request;
     const stored = apps.store.folders(application);
     const { volumes, secrets } = apps.inventory.of(application);
-    const existing = volumes.filter(({ state }) => state !== "deleted");
-    const isExisting = (id: string) => existing.some((volume) => volume.id === id);
+    const kept = volumes.filter((volume) => volume.state !== "deleted" || !isPurgeable(volume));
+    const isKept = (id: string) => kept.some((volume) => volume.id === id);
+    // An offsite backup may be the last copy of a volume that was external, or that others use.
+    const keptNames = [...kept.map(({ name }) => name), ...apps.inventory.foreignNames(application)];
     await deleteOffsite({
       application,
-      volumeIds: stored.purgedVolumeIds.filter((id) => !isExisting(id)),
-      keptVolumes: existing.map(({ name }) => name).filter((name) => isNamedAfter(application, name)),
+      volumeIds: stored.purgedVolumeIds.filter((id) => !isKept(id)),
+      keptVolumes: keptNames.filter((name) => isNamedAfter(application, name)),
       keptSecrets: secrets.map(({ name }) => name),
     }, signal);
     await apps.store.putFolders(application, {
       ...stored,
-      purgedVolumeIds: stored.purgedVolumeIds.filter(isExisting),
+      purgedVolumeIds: stored.purgedVolumeIds.filter(isKept),
     });
   }
 
   /** Deletes the records of the application, except for what describes the data that remains. */
   async #forget(): Promise<void> {
     const { apps: { store, inventory }, registers, folders } = this.#options;
-    const { application, keepsRecords } = this.#request;
-    const { volumes, managedDirectories } = inventory.of(application);
+    const { application } = this.#request;
+    const remaining = inventory.of(application);
     // The next attempt, or the next `up` with this data, needs all the records.
-    if (volumes.some(isPurgeable)) return;
+    if (remaining.volumes.some(isPurgeable)) return;
     const stored = store.folders(application);
-    const described = describing(volumes, stored);
-    const kept = keepsRecords
-      ? { claims: described.claims, dockerMigration: inventory.migration(application) }
-      : described;
-    await store.putFolders(application, { ...withoutDeployment(stored), ...kept });
-    if (managedDirectories.every(({ isOnFormerHome }) => isOnFormerHome)) {
-      await registers.records.homes.assign(application, undefined);
-    }
+    const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);
+    const hasDocker = remaining.docker?.isMigratedBack === false;
+    const migration = inventory.migration(application);
+    await store.putFolders(application, {
+      ...withoutDeployment(stored),
+      ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared }),
+      // Without this field, the record of the home node would be taken for a migration by version 0.4.0.
+      dockerMigration: hasDocker
+        ? migration
+        : hasHome && migration
+        ? { ...migration, isPurged: true }
+        : undefined,
+    });
+    if (!hasHome) await registers.records.homes.assign(application, undefined);
     await folders.forget(application);
     await store.forgetRemoved(application);
   }
@@ -217,30 +251,37 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     mounts: [],
     copyId: "",
     keptBackup: undefined,
-    dockerMigration: undefined,
   };
 }
 
 /**
- * Returns the parts of an application's record that describe the volumes that remain: where its own volumes came from, and which of the
- * volumes with its name are external.
+ * Returns the parts of an application's record that describe what remains: the volumes that others use, the external volumes, and what
+ * root has yet to delete on a node. The claims name no volumes, because a purged application must not count as their user.
  */
 function describing(
-  remaining: readonly InventoryVolume[],
-  { volumes, origins, outdated, claims }: AppFolders,
+  { volumes: remaining, convertedPaths, docker, calledNode, hasOffsiteTarget }: Inventory,
+  { stored, isNodeCleared }: { stored: AppFolders; isNodeCleared: boolean },
 ) {
-  const namesOf = (some: readonly InventoryVolume[]) => some.map(({ name }) => name);
-  const own = namesOf(remaining.filter(({ isOwned }) => isOwned));
-  const keptClaims = claims && {
-    ...claims,
-    volumes: claims.volumes.filter((name) => own.includes(name)),
-    externalVolumes: claims.externalVolumes.filter((name) => namesOf(remaining).includes(name)),
-    secrets: [],
-  };
+  const own = remaining.filter(({ isOwned }) => isOwned);
+  const isOwn = (volume: string) => own.some(({ name }) => name === volume);
+  const uncleared = convertedPaths.filter(({ node }) => !isNodeCleared || node !== calledNode!.name);
+  const volumes = stored.volumes.filter(({ volume, node, path }) =>
+    isOwn(volume) || uncleared.some((each) => each.node === node && each.path === path)
+  );
+  const hasDocker = docker?.isMigratedBack === false;
+  const isDescribed = (volume: string) => isOwn(volume) || volumes.some((each) => each.volume === volume);
+  const declaredVolumeIds =
+    stored.claims?.declaredVolumeIds.filter((id) => own.some((each) => each.id === id)) ?? [];
+  const externalVolumes =
+    stored.claims?.externalVolumes.filter((volume) =>
+      hasDocker || hasOffsiteTarget || remaining.some(({ name }) => name === volume)
+    ) ?? [];
   return {
-    volumes: volumes.filter(({ volume }) => own.includes(volume)),
-    origins: origins.filter(({ volume }) => own.includes(volume)),
-    outdated: Object.fromEntries(Object.entries(outdated).filter(([name]) => own.includes(name))),
-    claims: keptClaims?.volumes.length || keptClaims?.externalVolumes.length ? keptClaims : undefined,
+    volumes,
+    origins: stored.origins.filter(({ volume }) => hasDocker || isDescribed(volume)),
+    outdated: Object.fromEntries(Object.entries(stored.outdated).filter(([name]) => isDescribed(name))),
+    claims: declaredVolumeIds.length + externalVolumes.length > 0
+      ? create(AppClaimsSchema, { declaredVolumeIds, externalVolumes })
+      : undefined,
   };
 }

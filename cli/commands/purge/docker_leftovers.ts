@@ -5,6 +5,7 @@
  * @module
  */
 import { volumeSize } from "../../../agent/node/root_access.ts";
+import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { isBlocked, liftBarrier } from "../apps/docker/barrier.ts";
@@ -61,6 +62,16 @@ export async function findDockerLeftovers(
     else leftovers.volumes.push({ name: volume.Name, sizeBytes: await volumeSize(volume.Mountpoint) });
   }
   return leftovers;
+}
+
+/** Returns the names of the containers that mount a path in a directory, without the stopped ones of the application's own project. */
+export function containersUsing(
+  directory: string,
+  { application, containers }: { application: string; containers: readonly DockerContainer[] },
+): string[] {
+  return containers.filter((each) => each.State.Running || !isOfApplication(each, application))
+    .filter(({ Mounts }) => Mounts.some(({ Source }) => Source && isWithin(Source, directory)))
+    .map(nameOf);
 }
 
 /** Deletes the result of {@linkcode findDockerLeftovers}. The block goes last, because it shows that Docker has not run the project. */

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { type DockerRemains, DockerRemainsSchema } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { DockerContainer, DockerVolume } from "../apps/docker/engine.ts";
 import { dockerContainer, dockerVolume } from "../apps/docker/testing.ts";
-import { findDockerLeftovers } from "./docker_leftovers.ts";
+import { containersUsing, findDockerLeftovers } from "./docker_leftovers.ts";
 
 /** Docker's state after the migration of the project "shop", with a real directory for its volume. */
 class Migrated {
@@ -69,3 +69,17 @@ for (const [name, change, deleted] of CASES) {
     assert.deepEqual(await docker.deleted(), deleted);
   });
 }
+
+Deno.test("the stopped containers of the application's own project do not use its managed directory", () => {
+  const sources = {
+    "shop-web-1": "/srv/shop",
+    "proxy-web-1": "/srv/shop/static",
+    "other-web-1": "/srv/shop-v2",
+  };
+  const containers = Object.entries(sources).map(([name, Source]): DockerContainer => ({
+    ...dockerContainer(name),
+    State: { Running: false, Paused: false, StartedAt: "" },
+    Mounts: [{ Type: "bind", Source, Destination: "/data", RW: false }],
+  }));
+  assert.deepEqual(containersUsing("/srv/shop", { application: "shop", containers }), ["proxy-web-1"]);
+});

@@ -14,8 +14,13 @@ import type { Api } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { hasBarrier } from "../apps/docker/barrier.ts";
-import { DockerEngine, storedContainers } from "../apps/docker/engine.ts";
-import { deleteDockerLeftovers, type DockerLeftovers, findDockerLeftovers } from "./docker_leftovers.ts";
+import { type DockerContainer, DockerEngine, storedContainers } from "../apps/docker/engine.ts";
+import {
+  containersUsing,
+  deleteDockerLeftovers,
+  type DockerLeftovers,
+  findDockerLeftovers,
+} from "./docker_leftovers.ts";
 
 /** A run of `remove --purge`. */
 export interface PurgeCommand {
@@ -29,8 +34,8 @@ export interface PurgeCommand {
 
 /** What this machine has of an application. */
 export interface LocalData {
-  /** Its managed directories, also on a former home node. */
-  mounts: Cover[];
+  /** Its managed directories, also on a former home node, each with the names of Docker's containers that depend on it. */
+  mounts: (Cover & { containers: string[] })[];
   /** `isMounted` is set if a workload or a container of Docker has a bind mount there. */
   oldDirectories: { path: string; sizeBytes: number; isMounted: boolean }[];
   /** Absent if this machine has no Docker, or if that does not respond. */
@@ -42,23 +47,38 @@ export interface LocalData {
 /** Searches this machine. The caller must be root on the called node. */
 export async function findLocalData(inventory: Inventory, command: PurgeCommand): Promise<LocalData> {
   const { application, options, io } = command;
-  const { calledNode, convertedPaths, docker } = inventory;
   const root = new RootAccess(options.dataDir, application);
-  const paths = await root.oldDirectories(convertedPaths.map(({ path }) => path));
-  const sources = paths.length > 0 ? await bindSources(command) : [];
-  const found: LocalData = { mounts: await root.covers(), oldDirectories: [] };
+  const { containers = await storedContainers(io), ...inDocker } = await searchDocker(inventory, command);
+  const mounts = (await root.covers()).map((cover) => ({
+    ...cover,
+    containers: containersUsing(cover.movedTo ?? cover.path, { application, containers }),
+  }));
+  const paths = await root.oldDirectories(inventory.convertedPaths.map(({ path }) => path));
+  const sources = [
+    ...paths.length > 0 ? await bindSources(command) : [],
+    ...containers.flatMap(({ Mounts }) => Mounts).map(({ Source }) => Source ?? ""),
+  ];
+  const oldDirectories: LocalData["oldDirectories"] = [];
   for (const path of paths) {
     const isMounted = sources.some((source) => isWithin(source, path));
-    found.oldDirectories.push({ path, sizeBytes: await volumeSize(path), isMounted });
+    oldDirectories.push({ path, sizeBytes: await volumeSize(path), isMounted });
   }
+  return { mounts, oldDirectories, ...inDocker };
+}
+
+/** Asks Docker's engine. `containers` are those of all projects, and are absent if there is no answer. */
+async function searchDocker(
+  { calledNode, docker }: Inventory,
+  { application, io }: PurgeCommand,
+): Promise<Pick<LocalData, "docker" | "dockerProblem"> & { containers?: readonly DockerContainer[] }> {
   const engine = DockerEngine.find(io);
-  if (engine === undefined) return found;
+  if (engine === undefined) return {};
   const migration = docker?.node?.id === calledNode!.id ? docker : undefined;
   try {
     const facts = { state: await engine.state(), hasBarrier: await hasBarrier(application, io), migration };
-    return { ...found, docker: await findDockerLeftovers(application, facts) };
+    return { docker: await findDockerLeftovers(application, facts), containers: facts.state.containers };
   } catch (error) {
-    return { ...found, dockerProblem: reasonOf(error) };
+    return { dockerProblem: reasonOf(error) };
   }
 }
 
@@ -82,14 +102,11 @@ export async function deleteLocalData(
   return problems;
 }
 
-/** Returns the sources of the bind mounts of all workloads, and of Docker's containers on this machine. */
-async function bindSources({ action, api, io }: PurgeCommand): Promise<string[]> {
+/** Returns the sources of the bind mounts of all workloads. */
+async function bindSources({ action, api }: PurgeCommand): Promise<string[]> {
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const requests = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
     sourceRequest ?? []
   );
-  return [
-    ...requests.flatMap(({ mounts }) => mounts).map(({ source }) => source),
-    ...(await storedContainers(io)).flatMap(({ Mounts }) => Mounts).map(({ Source }) => Source ?? ""),
-  ];
+  return requests.flatMap(({ mounts }) => mounts).map(({ source }) => source);
 }

@@ -37,6 +37,7 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
   const api = connectApi(options, io);
   const command = { application, action: `Cannot purge "${application}"`, api, options, io };
   await awaitDeployments(command);
+  await fetchRecords(command);
   const agreed = await survey(command);
   if (options.offsite && !agreed.inventory.hasOffsiteTarget) {
     throw new UsageError(`${command.action}: the cluster has no offsite backups; leave out --offsite`);
@@ -85,6 +86,11 @@ async function awaitDeployments(command: PurgeCommand): Promise<void> {
   for (const path of openJournals(resolve(options.dataDir, JOURNALS))) {
     await awaitJournal(path, { application, io });
   }
+}
+
+/** Makes the called node learn who uses the data now. Throws if that node is cut off from the others. */
+async function fetchRecords({ application, action, api }: PurgeCommand): Promise<void> {
+  await api.client(PurgeService).prepare({ application }, { timeoutMs: 0 }).catch(api.failure(action));
 }
 
 async function survey(command: PurgeCommand): Promise<Survey> {
@@ -142,6 +148,7 @@ async function deleteAgreed(
   command: PurgeCommand & { options: PurgeOptions },
 ): Promise<{ problems: string[]; plan: PurgePlan }> {
   const { application, action, api, options, io } = command;
+  await fetchRecords(command);
   const { inventory, plan } = await survey(command);
   if (inventory.isDeployed) {
     throw new CommandError(`${action}: it has been deployed again meanwhile, so no data was deleted`);
@@ -159,7 +166,7 @@ async function deleteAgreed(
     secrets: plan.secrets,
     scheduleIds: inventory.schedules.map(({ id }) => id),
     offsite: options.offsite,
-    keepsRecords: plan.keepsRecords || problems.length > 0,
+    isNodeCleared: plan.clearsNode && problems.length === 0,
   }, interrupt.callOptions).catch(api.failure(action, interrupt));
   return { problems: [...problems, ...response.problems], plan };
 }

@@ -22,8 +22,8 @@ export interface PurgePlan {
   kept: string[];
   /** What belongs to the application and cannot be deleted now, with the way to delete it. */
   postponed: string[];
-  /** Whether a node may still have old directories or leftovers in Docker, which root finds by the application's records. */
-  keepsRecords: boolean;
+  /** Whether the called node has no old directories or leftovers in Docker afterwards that a later run must find. */
+  clearsNode: boolean;
 }
 
 /** Returns the plan for an application. `local` is absent unless root runs the command on the called node. */
@@ -32,7 +32,7 @@ export function planPurge(
   { inventory, local }: { inventory: Inventory; local?: LocalData },
 ): PurgePlan {
   const planner = new Planner(application, { inventory, local });
-  for (const volume of inventory.volumes) planner.addVolume(volume);
+  for (const volume of inventory.volumes) planner.addVolume(withDockerUsers(volume, { inventory, local }));
   planner.addSecrets();
   planner.addOtherNodes();
   if (local !== undefined) planner.addLocalData(local);
@@ -42,8 +42,21 @@ export function planPurge(
   return planner.plan;
 }
 
+/** Adds the containers of Docker that mount the volume's managed directory to its users. Only root on the node can see them. */
+function withDockerUsers(
+  volume: InventoryVolume,
+  { inventory, local }: { inventory: Inventory; local?: LocalData },
+): InventoryVolume {
+  const isHere = inventory.managedDirectories.some((each) =>
+    each.volume === volume.name && each.node!.id === inventory.calledNode!.id && !each.isOnFormerHome
+  );
+  const mount = isHere ? local?.mounts.find((each) => each.volume === volume.name) : undefined;
+  const users = (mount?.containers ?? []).map((name) => `Docker's container ${name}`);
+  return { ...volume, otherUsers: [...volume.otherUsers, ...users] };
+}
+
 class Planner {
-  readonly plan: PurgePlan = { volumes: [], secrets: [], kept: [], postponed: [], keepsRecords: false };
+  readonly plan: PurgePlan = { volumes: [], secrets: [], kept: [], postponed: [], clearsNode: false };
   readonly #inventory: Inventory;
   readonly #isRoot: boolean;
   readonly #command: string;
@@ -67,6 +80,7 @@ class Planner {
         ? `it is used by ${otherUsers.join(" and ")}`
         : "it is external, or has another owner";
       if (node !== undefined) kept.push(`${subject} stays, because ${reason}.`);
+      else if (isOwned) kept.push(`The backups of the deleted volume ${name} stay, because ${reason}.`);
     } else if (directory && !this.#isRootOn(directory.node!.name)) {
       postponed.push(`${subject} stays on ${directory.node!.name}. ${this.#asRoot(directory.node!)}`);
     } else if (node?.isReachable === false) {
@@ -84,11 +98,10 @@ class Planner {
   }
 
   addSecrets(): void {
+    const { secrets, kept } = this.plan;
     for (const { name, otherUsers } of this.#inventory.secrets) {
-      if (otherUsers.length === 0) this.plan.secrets.push(name);
-      else {this.plan.kept.push(
-          `The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`,
-        );}
+      if (otherUsers.length === 0) secrets.push(name);
+      else kept.push(`The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`);
     }
   }
 
@@ -106,14 +119,12 @@ class Planner {
       }
     }
     for (const { node, path } of convertedPaths.filter(({ node }) => !this.#isRootOn(node))) {
-      this.plan.keepsRecords = true;
       if (managedDirectories.some((each) => each.node!.name === node && each.path === path)) continue;
       kept.push(
         `${node} may still have the old directory of ${path}. To delete it, run ${this.#command} as root there.`,
       );
     }
     if (docker !== undefined && !docker.isMigratedBack && !this.#isRootOn(docker.node!.name)) {
-      this.plan.keepsRecords = true;
       postponed.push(
         `What the migration has left in Docker stays on ${docker.node!.name}. ${this.#asRoot(docker.node!)}`,
       );
@@ -123,7 +134,10 @@ class Planner {
   addLocalData(local: LocalData): void {
     const { volumes, managedDirectories, calledNode, docker } = this.#inventory;
     const { kept, postponed } = this.plan;
-    const staying = volumes.filter((each) => each.node !== undefined && !this.plan.volumes.includes(each));
+    const staying = volumes.filter(({ id, node }) =>
+      node && !this.plan.volumes.some((each) => each.id === id)
+    );
+    this.plan.clearsNode = true;
     const isFormerHome = managedDirectories.some(({ node, isOnFormerHome }) =>
       isOnFormerHome && node!.id === calledNode!.id
     );
@@ -136,19 +150,25 @@ class Planner {
       );
     }
     for (const { path } of local.oldDirectories.filter(({ isMounted }) => isMounted)) {
-      this.plan.keepsRecords = true;
+      this.plan.clearsNode = false;
       kept.push(`The old directory ${path} stays, because a container mounts it.`);
     }
     const inDocker = Map.groupBy(local.docker?.kept ?? [], ({ reason }) => reason);
     for (const [reason, objects] of inDocker) {
       kept.push(`Docker keeps ${objects.map(({ what }) => what).join(", ")}: ${reason}.`);
     }
-    if (local.dockerProblem !== undefined && docker?.node?.id === calledNode!.id && !docker.isMigratedBack) {
-      this.plan.keepsRecords = true;
-      postponed.push(
-        `What the migration has left in Docker stays, because Docker does not respond (${local.dockerProblem}). ` +
-          `Start Docker, and run ${this.#command} again.`,
-      );
+    if (local.docker === undefined && docker?.node?.id === calledNode!.id && !docker.isMigratedBack) {
+      this.plan.clearsNode = false;
+      if (local.dockerProblem === undefined) {
+        kept.push(
+          'Anything that the migration has left in Docker stays, because the program "docker" is not in the PATH.',
+        );
+      } else {
+        postponed.push(
+          `What the migration has left in Docker stays, because Docker does not respond (${local.dockerProblem}). ` +
+            `Start Docker, and run ${this.#command} again.`,
+        );
+      }
     }
     this.plan.local = {
       ...local,

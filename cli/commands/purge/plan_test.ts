@@ -19,7 +19,14 @@ function managed({ calledNode = N1, otherUsers = [] as string[] } = {}) {
 }
 
 const ON_HOME = {
-  mounts: [{ id: "cover", application: "shop", path: "/srv/shop", volume: VOLUME, askedAtMs: 0 }],
+  mounts: [{
+    id: "cover",
+    application: "shop",
+    path: "/srv/shop",
+    volume: VOLUME,
+    askedAtMs: 0,
+    containers: [],
+  }],
   oldDirectories: [{ path: OLD_DIRECTORY, sizeBytes: 1, isMounted: false }],
 };
 
@@ -27,7 +34,7 @@ Deno.test("root on the home node purges a managed directory and its old director
   const plan = planPurge("shop", { inventory: managed(), local: ON_HOME });
   assert.deepEqual(plan.volumes.map(({ name }) => name), [VOLUME]);
   assert.deepEqual(plan.local, ON_HOME);
-  assert.deepEqual([plan.postponed, plan.kept, plan.keepsRecords], [[], [], false]);
+  assert.deepEqual([plan.postponed, plan.kept, plan.clearsNode], [[], [], true]);
 });
 
 Deno.test("a token, or root on another node, leaves a managed directory to its home node", () => {
@@ -36,8 +43,9 @@ Deno.test("a token, or root on another node, leaves a managed directory to its h
     inventory: managed({ calledNode: N2 }),
     local: { mounts: [], oldDirectories: [] },
   });
-  for (const { volumes, postponed, keepsRecords } of [asToken, elsewhere]) {
-    assert.deepEqual([volumes, keepsRecords], [[], true]);
+  assert(!asToken.clearsNode);
+  for (const { volumes, postponed } of [asToken, elsewhere]) {
+    assert.deepEqual(volumes, []);
     assert.match(postponed[0], /^The managed directory \/srv\/shop stays on n1\. .* as root on n1\.$/);
     assert(postponed[1].includes(OLD_DIRECTORY));
   }
@@ -52,6 +60,20 @@ Deno.test("a managed directory that another application uses stays mounted", () 
   assert.deepEqual(plan.kept, [
     'The managed directory /srv/shop stays, because it is used by application "wiki".',
   ]);
+});
+
+Deno.test("a managed directory that a container of Docker mounts stays", () => {
+  const local = { ...ON_HOME, mounts: [{ ...ON_HOME.mounts[0], containers: ["proxy"] }] };
+  const plan = planPurge("shop", { inventory: managed(), local });
+  assert.deepEqual([plan.volumes, plan.local!.mounts], [[], []]);
+  assert.match(plan.kept[0], /\/srv\/shop stays, because it is used by Docker's container proxy/);
+});
+
+Deno.test("without the program docker, a purge says that it leaves Docker's part", () => {
+  const inventory = create(InventorySchema, { calledNode: N1, docker: { node: N1 } });
+  const plan = planPurge("shop", { inventory, local: { mounts: [], oldDirectories: [] } });
+  assert.match(plan.kept[0], /left in Docker stays/);
+  assert(!plan.clearsNode);
 });
 
 Deno.test("a purge names the volumes, copies and backups on a node that is down", () => {

@@ -16,7 +16,7 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
     const { nodes } = cluster;
     for (const { engine } of nodes) engine.onExec = withoutShell();
     await deploy(nodes[0], "shop", ["shop_db", "pgdata"]);
-    await deploy(nodes[0], "wiki", ["wiki_db"]);
+    await deploy(nodes[0], "wiki", ["wiki_db", "shop_shared"]);
     await run(nodes[0], "secret set shop_key", { stdin: "value" });
     await run(nodes[0], `offsite set ${target.url}`);
     recoveryKey = (await run(nodes[0], "offsite key")).trim();
@@ -24,6 +24,8 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
     await run(nodes[0], "offsite backup");
     await run(nodes[0], "offsite backup");
 
+    await run(nodes[0], "down wiki");
+    await run(nodes[0], "volume remove shop_shared");
     assert.match(await run(nodes[0], "remove --purge --yes shop"), /Offsite backups stay until they expire/);
     await run(nodes[0], "offsite restore pgdata --as proof");
     await run(nodes[0], "volume remove proof");
@@ -43,8 +45,9 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
   node.engine.onExec = withoutShell();
   await run(node, `recover ${target.url} --key-file /key`, { files: { "/key": recoveryKey } });
   assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/wiki_db/data/text`), "wiki");
+  assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/shop_shared/data/text`), "wiki");
   const lists = [await run(node, "apps"), await run(node, "volume list"), await run(node, "secret list")];
-  assert.doesNotMatch(lists.join(""), /shop|pgdata/);
+  assert.doesNotMatch(lists.join(""), /shop(?!_shared)|pgdata/);
 });
 
 async function deploy(node: TestNode, name: string, volumes: string[]): Promise<void> {

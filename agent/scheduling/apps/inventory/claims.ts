@@ -36,7 +36,7 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   const declared = registers.filter(({ id, name, holder }) =>
     !external.has(name) && (stored.declaredVolumeIds.includes(id) || (holder !== "" && mounted.has(name)))
   );
-  const volumes = [...stored.volumes, ...mounted, ...recorded.map(({ name }) => name)];
+  const volumes = [...stored.volumes, ...mounted, ...[...recorded, ...declared].map(({ name }) => name)];
   const secrets = services.length > 0 ? secretsOf(services) : stored.secrets;
   return create(AppClaimsSchema, {
     volumes: foreignNames(application, volumes),

@@ -28,6 +28,7 @@ import { isPurgeable } from "../../../spec/purge.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
+import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { ScheduleRecords } from "../../cron/schedule_records.ts";
 import type { FolderRecords } from "../../placement/folder_records.ts";
@@ -41,7 +42,7 @@ export interface AppInventoryOptions {
   nodeName: string;
   store: ClaimSources["store"] & UserSources["store"] & Pick<AppStore, "record" | "isKnown">;
   core: UserSources["core"] & Pick<ClusterCore, "unreachable">;
-  enrolled: Pick<EnrolledNodes, "isDenied">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
   appVolumes: Pick<AppVolumes, "used">;
   volumeRecords: Pick<VolumeRecords, "registers" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "hasKey" | "hasOffsiteTarget">;
@@ -60,30 +61,19 @@ export class AppInventory {
 
   /** Returns the whole inventory. It reads the current revisions of all applications, to find the other users of volumes and secrets. */
   of(application: string): Inventory {
-    const { store, core, secrets, backupRecords, nodeId, nodeName } = this.#options;
-    const all = this.#options.schedules.list();
-    const schedules = all.filter((schedule) => isScheduleOf(application, schedule.request));
-    const others = new OtherUsers(application, {
-      store,
-      core,
-      schedules: all.filter((schedule) => !schedules.includes(schedule)),
-    });
-    const managedDirectories = this.#managedDirectories(application);
-    const volumes = this.volumes(application).map((volume) => {
-      const directories = managedDirectories.filter((each) =>
-        each.volume === volume.name && !each.isOnFormerHome
-      );
-      // Others use a volume by its name, which no longer leads to a deleted volume.
-      const otherUsers = volume.state === "deleted" ? [] : others.ofVolume(volume.name, directories);
-      return { ...volume, otherUsers };
-    });
+    const { store, secrets, backupRecords, volumeRecords, nodeId, nodeName } = this.#options;
+    const schedules = this.#options.schedules.list().filter(({ request }) =>
+      isScheduleOf(application, request)
+    );
+    const others = this.#otherUsers();
+    const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
     return create(InventorySchema, {
       isDeployed: store.record(application) !== undefined,
-      volumes,
+      volumes: withUsers(this.volumes(application), { application, others, managedDirectories }),
       managedDirectories,
       plainDirectories: this.#plainDirectories(application, managedDirectories),
       secrets: secrets.list().filter(({ name }) => isNamedAfter(application, name))
-        .map(({ name }) => ({ name, otherUsers: others.ofSecret(name) })),
+        .map(({ name }) => ({ name, otherUsers: others.ofSecret(name, { except: application }) })),
       schedules: schedules.map(({ id, request }) => ({ id, name: request.name })),
       docker: this.#dockerRemains(application),
       convertedPaths: this.#convertedPaths(application),
@@ -92,16 +82,43 @@ export class AppInventory {
     });
   }
 
-  /** Returns the applications that are down, each with the existing volumes that only it uses. Omits applications without such volumes. */
+  /**
+   * Returns the applications that are down, each with the existing volumes that only it uses. Omits applications without such volumes.
+   * There can be a thousand, so this reads the volumes and their users only once.
+   */
   down(): Map<string, InventoryVolume[]> {
     const { store, volumeRecords } = this.#options;
-    const namesakes = volumeRecords.registers().map(({ name }) => ownerByName(name));
-    const names = [...new Set([...namesakes, ...store.allFolders().keys()])]
+    const registers = volumeRecords.registers();
+    const byId = new Map(registers.map((each) => [each.id, each]));
+    const byStem = Map.groupBy(registers, ({ name }) => stemOf(name));
+    const names = [...new Set([...byStem.keys(), ...store.allFolders().keys()])]
       .filter((name) => !store.names.has(name) && store.isKnown(name));
-    const isData = (volume: InventoryVolume) => volume.state !== "deleted" && isPurgeable(volume);
-    const entries = names.sort().filter((name) => this.volumes(name).some(isData))
-      .map((name) => [name, this.of(name).volumes.filter(isData)] as const);
-    return new Map(entries.filter(([, volumes]) => volumes.length > 0));
+    const down = new Map<string, InventoryVolume[]>();
+    let others: OtherUsers | undefined;
+    for (const application of names.sort()) {
+      const { claims, origins, keptBackup } = store.folders(application);
+      const ids = [...claims?.declaredVolumeIds ?? [], ...keptBackup?.volumeIds ?? []];
+      const recorded = [
+        ...claims?.volumes ?? [],
+        ...origins.map(({ volume }) => volume),
+        ...ids.flatMap((id) => byId.get(id)?.name ?? []),
+      ];
+      const stems = new Set([application, ...recorded.map(stemOf)]);
+      const owned = this.#volumesAmong(application, [...stems].flatMap((stem) => byStem.get(stem) ?? []))
+        .filter(({ state, isOwned }) => state !== "deleted" && isOwned);
+      if (owned.length === 0) continue;
+      others ??= this.#otherUsers();
+      const managedDirectories = this.#managedDirectories(application, []);
+      const volumes = withUsers(owned, { application, others, managedDirectories }).filter(isPurgeable);
+      if (volumes.length > 0) down.set(application, volumes);
+    }
+    return down;
+  }
+
+  /** Returns the names of volumes that an application has declared as external, or that others use. The volumes need not exist. */
+  foreignNames(application: string): string[] {
+    const { externalVolumes } = claimsOf(application, this.#options);
+    return [...externalVolumes, ...this.#otherUsers().volumes({ except: application })];
   }
 
   /** Returns the latest migration of an application from Docker; undefined if there was none. */
@@ -119,16 +136,23 @@ export class AppInventory {
    * backups exist. Leaves `otherUsers` empty, which makes it much cheaper than {@linkcode of}.
    */
   volumes(application: string): InventoryVolume[] {
-    const { store, appVolumes, volumeRecords, backupRecords } = this.#options;
-    const claims = claimsOf(application, this.#options);
+    return this.#volumesAmong(application, this.#options.volumeRecords.registers());
+  }
+
+  #volumesAmong(application: string, candidates: Register[]): InventoryVolume[] {
+    const { store, appVolumes, backupRecords } = this.#options;
+    const claims = claimsOf(application, { store, volumeRecords: { registers: () => candidates } });
     const { volumes: directories, origins, outdated } = store.folders(application);
-    const usedIds = new Set(appVolumes.used(application).map(({ id }) => id));
+    const used = store.names.has(application) ? appVolumes.used(application) : [];
+    const usedIds = new Set(used.map(({ id }) => id));
     const isListed = this.listsName(application, claims);
-    const registers = volumeRecords.registers().filter(({ id, name, holder }) =>
+    const registers = candidates.filter(({ id, name, holder }) =>
       (isListed(name) || isListed(setAsideFrom(name) ?? "")) && (holder !== "" || backupRecords.hasKey(id))
     );
     const isOwned = ({ id, name }: Register) => {
-      if (claims.externalVolumes.includes(name)) return false;
+      if ([name, setAsideFrom(name) ?? ""].some((each) => claims.externalVolumes.includes(each))) {
+        return false;
+      }
       if (isNamedAfter(application, name)) return true;
       // A Compose file can mount another application's volume without declaring it as external.
       const namesake = ownerByName(name);
@@ -162,11 +186,16 @@ export class AppInventory {
     return (name) => isNamedAfter(application, name) || claims.volumes.includes(name);
   }
 
+  #otherUsers(): OtherUsers {
+    const { store, core, schedules } = this.#options;
+    return new OtherUsers({ store, core, schedules: schedules.list() });
+  }
+
   /** Returns the managed directories on the home node and on former home nodes, without those of nodes that were declared lost. */
-  #managedDirectories(application: string): ManagedDirectory[] {
+  #managedDirectories(application: string, formerHomes: readonly CoveringNode[]): ManagedDirectory[] {
     const { homes } = this.#options.volumeRecords;
     const home = homes.of(application);
-    const former = homes.former().filter((each) => each.application === application);
+    const former = formerHomes.filter((each) => each.application === application);
     return [...home?.isLost === false ? [home] : [], ...former].flatMap((each) =>
       each.folders.map(({ path, volume, original }) =>
         create(ManagedDirectorySchema, {
@@ -183,7 +212,9 @@ export class AppInventory {
   #dockerRemains(application: string): DockerRemains | undefined {
     const { store, enrolled } = this.#options;
     const migration = this.migration(application);
-    if (migration === undefined || enrolled.isDenied(migration.nodeId)) return undefined;
+    if (migration === undefined || migration.isPurged || enrolled.isDenied(migration.nodeId)) {
+      return undefined;
+    }
     const { origins, outdated } = store.folders(application);
     const { externalVolumes } = claimsOf(application, this.#options);
     const copied = origins.filter(({ dockerVolume, isIncomplete }) => dockerVolume !== "" && !isIncomplete);
@@ -198,11 +229,14 @@ export class AppInventory {
   }
 
   #convertedPaths(application: string): { node: string; path: string }[] {
-    const { store } = this.#options;
+    const { store, enrolled } = this.#options;
+    const byName = Map.groupBy(enrolled.everyone, ({ name }) => name);
+    const isLost = (node: string) => byName.get(node)?.every(({ id }) => enrolled.isDenied(id));
     const ofOthers = [...store.allFolders()].flatMap(([name, { volumes }]) =>
       name === application ? [] : volumes
     );
     return store.folders(application).volumes
+      .filter(({ node }) => !isLost(node))
       .filter(({ node, path }) => !ofOthers.some((other) => other.node === node && other.path === path))
       .map(({ node, path }) => ({ node, path }));
   }
@@ -230,4 +264,30 @@ export class AppInventory {
     const isReachable = this.#options.core.unreachable([id]).length === 0;
     return create(InventoryNodeSchema, { id, name, isReachable });
   }
+}
+
+/** Returns the volumes of an application with their `otherUsers`. */
+function withUsers(
+  volumes: readonly InventoryVolume[],
+  { application, others, managedDirectories }: {
+    application: string;
+    others: OtherUsers;
+    managedDirectories: readonly ManagedDirectory[];
+  },
+): InventoryVolume[] {
+  return volumes.map((volume) => {
+    // Others can restore a deleted volume that they have used. The users of somebody else's new volume share only its name.
+    const isNameReused = volume.state === "deleted" && !isNamedAfter(application, volume.name) &&
+      volumes.some(({ name, state, isOwned }) => name === volume.name && state !== "deleted" && !isOwned);
+    if (isNameReused) return volume;
+    const directories = managedDirectories.filter((each) =>
+      each.volume === volume.name && !each.isOnFormerHome
+    );
+    return { ...volume, otherUsers: others.ofVolume(volume, { except: application, directories }) };
+  });
+}
+
+/** Returns the part of a name that a volume shares with its set-aside data, and with the application that it is named after. */
+function stemOf(name: string): string {
+  return ownerByName(setAsideFrom(name) ?? name);
 }

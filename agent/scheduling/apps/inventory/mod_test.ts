@@ -7,8 +7,9 @@ import {
   type AppRevision,
   AppRevisionSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { fake } from "../../../../tests/support/fake.ts";
+import { type Fake, fake } from "../../../../tests/support/fake.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
 import { claimsToStore } from "./claims.ts";
 import { AppInventory, type AppInventoryOptions } from "./mod.ts";
 
@@ -23,6 +24,9 @@ class Records {
   readonly backedUp = new Set<string>();
   readonly secrets: string[] = [];
   readonly schedules: Request[] = [];
+  readonly homes = new Map<string, Fake<CoveringNode>>();
+  /** How often all volumes or all applications were listed. */
+  listings = 0;
   readonly options = fake<AppInventoryOptions>({
     nodeId: "n1",
     nodeName: "n1",
@@ -33,14 +37,14 @@ class Records {
       revisions: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
       releases: (name: string) => this.revisions.get(name)?.services ?? [],
       folders: (name: string) => this.folders.get(name) ?? create(AppFoldersSchema),
-      allFolders: () => this.folders,
+      allFolders: () => this.#listed(this.folders),
     },
     core: { list: () => [], unreachable: () => [] },
-    enrolled: { isDenied: () => false },
+    enrolled: { isDenied: (id: string) => id === "lost", everyone: [{ id: "lost", name: "n9" }] },
     appVolumes: { used: (name: string) => this.#used(name) },
     volumeRecords: {
-      registers: () => this.volumes,
-      homes: { of() {}, former: () => [], assigned() {} },
+      registers: () => this.#listed(this.volumes),
+      homes: { of: (name: string) => this.homes.get(name), former: () => [], assigned() {} },
     },
     backupRecords: {
       places: () => [],
@@ -87,6 +91,11 @@ class Records {
     return this.inventory.of(application).volumes.map(({ name, state, isOwned, otherUsers }) =>
       [name, state, ...isOwned ? [] : ["not owned"], ...otherUsers].join(", ")
     );
+  }
+
+  #listed<T>(all: T): T {
+    this.listings++;
+    return all;
   }
 
   #used(application: string) {
@@ -172,4 +181,74 @@ Deno.test("a schedule belongs to the only application whose data it uses", () =>
 
   assert.deepEqual(records.inventory.of("shop").schedules.map(({ name }) => name), ["dump"]);
   assert.deepEqual(records.lines("shop"), ["shop_db, unused", 'shop_files, unused, schedule "archive"']);
+});
+
+Deno.test("set-aside data and the backups of a deleted volume stay with the other users of that volume", () => {
+  const records = new Records();
+  records.addVolumes(
+    "shop_v2_db",
+    "shop_v2_db-20270101-000000",
+    "shop_external",
+    "shop_external-20270101-000000",
+  );
+  records.up("shop", mounting("shop_external"), ["shop_external"]);
+  records.up("shop-v2", mounting("shop_v2_db"));
+  records.down("shop-v2");
+  records.deleteVolume("shop_v2_db", { hasBackups: true });
+  records.deleteVolume("shop_external", { hasBackups: false });
+
+  assert.deepEqual(records.lines("shop"), [
+    "shop_external-20270101-000000, set-aside, not owned",
+    'shop_v2_db, deleted, application "shop-v2"',
+    'shop_v2_db-20270101-000000, set-aside, application "shop-v2"',
+  ]);
+});
+
+Deno.test("an application that 0.4.0 has taken down uses the volumes that it backed up", () => {
+  const records = new Records();
+  records.addVolumes("shop_v2_db");
+  records.folders.set("shop-v2", create(AppFoldersSchema, { keptBackup: { volumeIds: ["0"] } }));
+
+  assert.deepEqual(records.lines("shop"), ['shop_v2_db, unused, application "shop-v2"']);
+});
+
+Deno.test("an application uses the managed directory in which its project is", () => {
+  const records = new Records();
+  const volume = "shop.srv.shop--node";
+  records.addVolumes(volume);
+  records.homes.set("shop", {
+    node: "n1",
+    nodeId: "n1",
+    isLost: false,
+    folders: [{ path: "/srv/shop", volume }],
+  });
+  for (const [name, folder] of [["blog", "/srv/shop/blog"], ["shop-v2", "/srv/shop-v2"], ["proxy", "/srv"]]) {
+    records.folders.set(name, create(AppFoldersSchema, { home: { node: "n1", folder } }));
+  }
+
+  assert.deepEqual(records.lines("shop"), [`${volume}, unused, application "blog"`]);
+});
+
+Deno.test("the inventory has no converted paths on a lost node", () => {
+  const records = new Records();
+  const volumes = ["n1", "n9"].map((node) => ({ node, path: "/srv/shop" }));
+  records.folders.set("shop", create(AppFoldersSchema, { volumes }));
+
+  assert.deepEqual(records.inventory.of("shop").convertedPaths.map(({ node }) => node), ["n1"]);
+});
+
+Deno.test("the applications that are down are found without reading all records for each", () => {
+  const records = new Records();
+  records.addVolumes("pgdata", "pgdata-20270101-000000");
+  records.up("shop", mounting("pgdata"));
+  records.down("shop");
+  for (let application = 0; application < 1_000; application++) {
+    records.folders.set(`app${application}`, create(AppFoldersSchema));
+    records.addVolumes(...Array.from({ length: 16 }, (_, volume) => `app${application}_${volume}`));
+  }
+  records.listings = 0;
+
+  const down = records.inventory.down();
+  assert.equal([...down.values()].flat().length, records.volumes.length);
+  assert.equal(records.listings, 3);
 });

@@ -3,8 +3,15 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ManagedDirectory } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { isNamedAfter, isSystemPath, isWithin } from "../../../../runtime/volumes/names.ts";
+import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { InventoryVolume, ManagedDirectory } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import {
+  isNamedAfter,
+  isSystemPath,
+  isWithin,
+  ownerByName,
+  setAsideFrom,
+} from "../../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { dataPaths, namedNode, overlaps } from "../../../spec/folders.ts";
@@ -23,59 +30,70 @@ export interface UserSources {
 interface Use {
   /** For messages, such as `application "wiki"`. */
   user: string;
+  /** The application to which the user belongs; absent if there is none. */
+  owner?: string;
+  /** Names or ids of volumes. */
   volumes: readonly string[];
   secrets: readonly string[];
-  /** Sources of bind mounts. `node` is the name of their node, and is absent if any node may run the user. */
+  /** Sources of bind mounts, and the project's directory. `node` is the name or id of their node, and is absent if it may be any node. */
   hostPaths: readonly { node?: string; path: string; mayHaveData: boolean }[];
 }
 
 /** Finds everybody but one application who uses a volume or a secret. Applications count also while they are down. */
 export class OtherUsers {
   readonly #uses: Use[];
+  readonly #byVolume = new Map<string, Use[]>();
 
-  /** `schedules` are those that do not belong to the application. */
-  constructor(
-    application: string,
-    { store, core, schedules }: UserSources & { schedules: readonly Schedule[] },
-  ) {
-    const deployed = [...store.names].filter((name) => name !== application).flatMap((name) =>
-      store.releases(name).flatMap(variantsOf).map(({ template }) =>
-        useOf(`application "${name}"`, template!)
-      )
+  constructor({ store, core, schedules }: UserSources & { schedules: readonly Schedule[] }) {
+    const deployed = [...store.names].flatMap((name) =>
+      store.releases(name).flatMap(variantsOf).map(({ template }) => ({
+        ...useOf(`application "${name}"`, template!),
+        owner: name,
+      }))
     );
-    const recorded = [...store.allFolders()].filter(([name]) => name !== application).map((
-      [name, { claims, home, rootMounts, mounts }],
-    ): Use => {
-      const all = [...rootMounts, ...mounts].map(({ mount }) => mount!);
-      const use = useOf(`application "${name}"`, create(VmSpawnRequestSchema, { mounts: all }), home?.node);
-      return { ...use, volumes: [...use.volumes, ...claims?.volumes ?? []], secrets: claims?.secrets ?? [] };
-    });
+    const recorded = [...store.allFolders()].map(([name, folders]) => recordedUse(name, folders));
     const workloads = core.list().flatMap(({ nodeName, workload: { id, sourceRequest: request } }) => {
-      const owner = request && owningApplication(request);
-      if (request === undefined || owner === application || isScheduledRunOf(application, request)) return [];
-      return useOf(owner ? `application "${owner}"` : `workload "${request.name || id}"`, request, nodeName);
+      if (request === undefined) return [];
+      const application = owningApplication(request);
+      const user = application ? `application "${application}"` : `workload "${request.name || id}"`;
+      const owner = request.job?.scheduleId ? application ?? ownerOfSchedule(request) : application;
+      return { ...useOf(user, request, nodeName), owner };
     });
-    const scheduled = schedules.map(({ id, request }) => useOf(`schedule "${request.name || id}"`, request));
+    const scheduled = schedules.map(({ id, request }) => ({
+      ...useOf(`schedule "${request.name || id}"`, request),
+      owner: ownerOfSchedule(request),
+    }));
     this.#uses = [...deployed, ...recorded, ...workloads, ...scheduled];
+    for (const use of this.#uses) {
+      for (const volume of use.volumes) {
+        if (!this.#byVolume.has(volume)) this.#byVolume.set(volume, []);
+        this.#byVolume.get(volume)!.push(use);
+      }
+    }
   }
 
-  /** Returns who mounts a volume: by its name, or through one of the managed directories at which it is mounted. */
-  ofVolume(name: string, directories: readonly ManagedDirectory[]): string[] {
-    const bindsIt = ({ node, path, mayHaveData }: Use["hostPaths"][number]) =>
-      directories.some((directory) =>
-        (node === undefined || node === directory.node!.name) &&
-        // A monitor that reads all of /srv does not depend on a project there.
-        (mayHaveData ? overlaps(path, directory.path) : isWithin(path, directory.path))
-      );
-    return this.#users(({ volumes, hostPaths }) => volumes.includes(name) || hostPaths.some(bindsIt));
+  /**
+   * Returns who mounts a volume: by its name, or through one of the managed directories at which it is mounted. Set-aside data belongs to
+   * the users of the volume from which it came.
+   */
+  ofVolume(
+    { id, name }: Pick<InventoryVolume, "id" | "name">,
+    { except, directories }: { except: string; directories: readonly ManagedDirectory[] },
+  ): string[] {
+    const byName = [id, name, setAsideFrom(name) ?? ""].flatMap((key) => this.#byVolume.get(key) ?? []);
+    const byPath = directories.flatMap((directory) =>
+      this.#uses.filter(({ hostPaths }) => hostPaths.some((each) => dependsOn(each, directory)))
+    );
+    return usersOf([...byName, ...byPath], except);
   }
 
-  ofSecret(name: string): string[] {
-    return this.#users(({ secrets }) => secrets.includes(name));
+  /** Returns the names and ids of all volumes that others use. */
+  volumes({ except }: { except: string }): string[] {
+    return [...this.#byVolume].filter(([, uses]) => usersOf(uses, except).length > 0).map(([key]) => key);
   }
 
-  #users(isUser: (use: Use) => boolean): string[] {
-    return [...new Set(this.#uses.filter(isUser).map(({ user }) => user))].sort();
+  ofSecret(name: string, { except }: { except: string }): string[] {
+    return usersOf(this.#uses.filter(({ secrets }) => secrets.includes(name)), except);
   }
 }
 
@@ -88,6 +106,39 @@ export function isScheduleOf(application: string, request: VmSpawnRequest): bool
 /** Reports whether a workload was started by a schedule of an application. The schedule need not exist any more. */
 export function isScheduledRunOf(application: string, request: VmSpawnRequest): boolean {
   return Boolean(request.job?.scheduleId) && isScheduleOf(application, request);
+}
+
+function ownerOfSchedule(request: VmSpawnRequest): string | undefined {
+  const [first = ""] = [...requestedVolumes(request), ...request.networks, ...requestedSecrets(request)];
+  return isScheduleOf(ownerByName(first), request) ? ownerByName(first) : undefined;
+}
+
+function usersOf(uses: readonly Use[], except: string): string[] {
+  return [...new Set(uses.filter(({ owner }) => owner !== except).map(({ user }) => user))].sort();
+}
+
+function dependsOn(
+  { node, path, mayHaveData }: Use["hostPaths"][number],
+  directory: ManagedDirectory,
+): boolean {
+  if (node !== undefined && node !== directory.node!.name && node !== directory.node!.id) return false;
+  // A monitor that reads all of /srv does not depend on a project there.
+  return overlaps(path, directory.path) && (mayHaveData || isWithin(path, directory.path));
+}
+
+/** Returns what the record that outlives an application says about it. */
+function recordedUse(name: string, { claims, home, rootMounts, mounts, keptBackup }: AppFolders): Use {
+  const all = [...rootMounts, ...mounts].map(({ mount }) => mount!);
+  const use = useOf(`application "${name}"`, create(VmSpawnRequestSchema, { mounts: all }), home?.node);
+  const project = home === undefined ? [] : [{ node: home.node, path: home.folder, mayHaveData: false }];
+  return {
+    user: use.user,
+    owner: name,
+    // Version 0.4.0 stored no claims, but the ids of the volumes that it backed up.
+    volumes: [...use.volumes, ...claims?.volumes ?? [], ...keptBackup?.volumeIds ?? []],
+    secrets: claims?.secrets ?? [],
+    hostPaths: [...use.hostPaths, ...project],
+  };
 }
 
 function useOf(user: string, request: VmSpawnRequest, node?: string): Use {

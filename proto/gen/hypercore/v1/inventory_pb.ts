@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/inventory.proto.
  */
 export const file_hypercore_v1_inventory: GenFile = /*@__PURE__*/
-  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi0AMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCCKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCI/Cg9Eb2NrZXJNaWdyYXRpb24SDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg0KBWF0X21zGAMgASgBIj8KDUludmVudG9yeU5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIUCgxpc19yZWFjaGFibGUYAyABKAgiyAIKD0ludmVudG9yeVZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEg0KBXN0YXRlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAESKQoEbm9kZRgFIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEjEKDG1pcnJvcl9ub2RlcxgGIAMoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEjEKDGJhY2t1cF9ub2RlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhAKCGlzX293bmVkGAggASgIEhMKC290aGVyX3VzZXJzGAkgAygJEhEKCWRpcmVjdG9yeRgKIAEoCRIVCg1kb2NrZXJfdm9sdW1lGAsgASgJEhMKC2lzX291dGRhdGVkGAwgASgIIo0BChBNYW5hZ2VkRGlyZWN0b3J5EikKBG5vZGUYASABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIMCgRwYXRoGAIgASgJEg4KBnZvbHVtZRgDIAEoCRIVCg1vbGRfZGlyZWN0b3J5GAQgASgJEhkKEWlzX29uX2Zvcm1lcl9ob21lGAUgASgIIiYKCEhvc3RQYXRoEgwKBG5vZGUYASABKAkSDAoEcGF0aBgCIAEoCSI0Cg9JbnZlbnRvcnlTZWNyZXQSDAoEbmFtZRgBIAEoCRITCgtvdGhlcl91c2VycxgCIAMoCSItChFJbnZlbnRvcnlTY2hlZHVsZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJImQKCUFwcENsYWltcxIPCgd2b2x1bWVzGAEgAygJEhgKEGV4dGVybmFsX3ZvbHVtZXMYAiADKAkSGwoTZGVjbGFyZWRfdm9sdW1lX2lkcxgDIAMoCRIPCgdzZWNyZXRzGAQgAygJIioKE0dldEludmVudG9yeVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkihgEKDFB1cmdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRISCgp2b2x1bWVfaWRzGAIgAygJEg8KB3NlY3JldHMYAyADKAkSFAoMc2NoZWR1bGVfaWRzGAQgAygJEg8KB29mZnNpdGUYBSABKAgSFQoNa2VlcHNfcmVjb3JkcxgGIAEoCCIhCg1QdXJnZVJlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJMlAKDFB1cmdlU2VydmljZRJACgVQdXJnZRIaLmh5cGVyY29yZS52MS5QdXJnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuUHVyZ2VSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi0AMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCCKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCJSCg9Eb2NrZXJNaWdyYXRpb24SDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg0KBWF0X21zGAMgASgBEhEKCWlzX3B1cmdlZBgEIAEoCCI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIsgCCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCCKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiNAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJkCglBcHBDbGFpbXMSDwoHdm9sdW1lcxgBIAMoCRIYChBleHRlcm5hbF92b2x1bWVzGAIgAygJEhsKE2RlY2xhcmVkX3ZvbHVtZV9pZHMYAyADKAkSDwoHc2VjcmV0cxgEIAMoCSIqChNHZXRJbnZlbnRvcnlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIioKE1ByZXBhcmVQdXJnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUUHJlcGFyZVB1cmdlUmVzcG9uc2UiiAEKDFB1cmdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRISCgp2b2x1bWVfaWRzGAIgAygJEg8KB3NlY3JldHMYAyADKAkSFAoMc2NoZWR1bGVfaWRzGAQgAygJEg8KB29mZnNpdGUYBSABKAgSFwoPaXNfbm9kZV9jbGVhcmVkGAYgASgIIiEKDVB1cmdlUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkyogEKDFB1cmdlU2VydmljZRJQCgdQcmVwYXJlEiEuaHlwZXJjb3JlLnYxLlByZXBhcmVQdXJnZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuUHJlcGFyZVB1cmdlUmVzcG9uc2USQAoFUHVyZ2USGi5oeXBlcmNvcmUudjEuUHVyZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLlB1cmdlUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * Derived from the records of the called node.
@@ -57,7 +57,7 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   schedules: InventorySchedule[];
 
   /**
-   * Absent unless the application was migrated from Docker on a node that is still a member.
+   * Absent unless the application was migrated from Docker on a node that is still a member, and no purge has cleared that node.
    *
    * @generated from field: hypercore.v1.DockerRemains docker = 7;
    */
@@ -65,7 +65,7 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
 
   /**
    * The paths that have ever been its managed directories, unless they have been those of another application too. Root on the node can
-   * find their old directories, also after the managed directory has been released.
+   * find their old directories, also after the managed directory has been released. Omits nodes that were declared lost.
    *
    * @generated from field: repeated hypercore.v1.HostPath converted_paths = 8;
    */
@@ -160,6 +160,13 @@ export type DockerMigration = Message<"hypercore.v1.DockerMigration"> & {
    * @generated from field: double at_ms = 3;
    */
   atMs: number;
+
+  /**
+   * Whether a purge has deleted what the migration had left in Docker.
+   *
+   * @generated from field: bool is_purged = 4;
+   */
+  isPurged: boolean;
 };
 
 /**
@@ -466,6 +473,36 @@ export const GetInventoryRequestSchema: GenMessage<GetInventoryRequest> = /*@__P
   messageDesc(file_hypercore_v1_inventory, 10);
 
 /**
+ * @generated from message hypercore.v1.PreparePurgeRequest
+ */
+export type PreparePurgeRequest = Message<"hypercore.v1.PreparePurgeRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+};
+
+/**
+ * Describes the message hypercore.v1.PreparePurgeRequest.
+ * Use `create(PreparePurgeRequestSchema)` to create a new message.
+ */
+export const PreparePurgeRequestSchema: GenMessage<PreparePurgeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 11);
+
+/**
+ * @generated from message hypercore.v1.PreparePurgeResponse
+ */
+export type PreparePurgeResponse = Message<"hypercore.v1.PreparePurgeResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.PreparePurgeResponse.
+ * Use `create(PreparePurgeResponseSchema)` to create a new message.
+ */
+export const PreparePurgeResponseSchema: GenMessage<PreparePurgeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 12);
+
+/**
  * Names what the user has agreed to delete, so that nothing is deleted that has appeared since.
  *
  * @generated from message hypercore.v1.PurgeRequest
@@ -501,11 +538,12 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
   offsite: boolean;
 
   /**
-   * Keeps the records by which root finds the old directories and what is left in Docker, because these still exist.
+   * Whether root has dealt with the old directories and with Docker on the called node. The records by which root finds these remain for
+   * each node until then.
    *
-   * @generated from field: bool keeps_records = 6;
+   * @generated from field: bool is_node_cleared = 6;
    */
-  keepsRecords: boolean;
+  isNodeCleared: boolean;
 };
 
 /**
@@ -513,7 +551,7 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
  * Use `create(PurgeRequestSchema)` to create a new message.
  */
 export const PurgeRequestSchema: GenMessage<PurgeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 11);
+  messageDesc(file_hypercore_v1_inventory, 13);
 
 /**
  * @generated from message hypercore.v1.PurgeResponse
@@ -532,7 +570,7 @@ export type PurgeResponse = Message<"hypercore.v1.PurgeResponse"> & {
  * Use `create(PurgeResponseSchema)` to create a new message.
  */
 export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 12);
+  messageDesc(file_hypercore_v1_inventory, 14);
 
 /**
  * Deletes applications with their data. Implemented in agent/operations/purge/.
@@ -540,6 +578,16 @@ export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
  * @generated from service hypercore.v1.PurgeService
  */
 export const PurgeService: GenService<{
+  /**
+   * Fetches the latest records of all reachable members, so that the next inventory is current. Fails without a majority.
+   *
+   * @generated from rpc hypercore.v1.PurgeService.Prepare
+   */
+  prepare: {
+    methodKind: "unary";
+    input: typeof PreparePurgeRequestSchema;
+    output: typeof PreparePurgeResponseSchema;
+  },
   /**
    * Deletes the given parts of the inventory of an application that is not deployed, and its records once nothing needs them. Skips what
    * others use. Can be repeated.
