@@ -10,6 +10,8 @@ import type { CoveredFolder, Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
+/** Matches the folders of those paths. */
+const STREAM_FOLDER = /^\/(dev|proc\/self)\/fd$/;
 /** Mode bit of folders in which all users keep files, such as /tmp. */
 const STICKY = 0o1000;
 
@@ -37,10 +39,13 @@ export class Reaches {
   constructor(folder: string, { home, covered }: { home?: string; covered: readonly CoveredFolder[] }) {
     this.covered = covered;
     this.#given = folder;
-    this.folder = realPath(folder);
+    const resolved = STREAM_FOLDER.test(folder) ? undefined : this.source(folder);
+    this.folder = resolved?.realPath ?? folder;
+    // A link on the way decides which files count as the project's, so consent must know of it.
+    if (resolved?.links.length === 0) this.sourcePaths.delete(folder);
     // A Compose file that was downloaded to such a folder does not own the files around it.
     const isShared = /^\/($|(dev|proc)(\/|$))/.test(this.folder) ||
-      ((statOf(folder)?.mode ?? 0) & STICKY) !== 0 ||
+      ((statOf(this.folder)?.mode ?? 0) & STICKY) !== 0 ||
       (home !== undefined && isWithin(realPath(resolve(home)), this.folder));
     this.#isProject = !isShared;
   }

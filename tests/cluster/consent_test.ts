@@ -213,6 +213,12 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     await refused(`up ${compose("forum", { volumes: ["./more:/more"] }, { name: "fresh" })} --yes`);
     Deno.writeTextFileSync(`${dir}/forum/part.yaml`, "services: {part: {image: 'web:1'}}");
     await refused(`up ${compose("including", {}, { include: ["../forum/part.yaml"] })} --yes`);
+    Deno.symlinkSync(`${dir}/including`, `${dir}/forum/elsewhere`);
+    compose("including", {});
+    assert.match(
+      await cli("up -f ~/forum/elsewhere/compose.yaml --yes", { code: 2 }),
+      /elsewhere -> ~\/including$/m,
+    );
     // Only a file system that stores creation times lets a directory be recognized under another name.
     if (fileIdOf(`${dir}/forum`) === "") return;
     Deno.renameSync(`${dir}/forum`, `${dir}/renamed`);

@@ -189,7 +189,13 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   for (const project of PROJECTS) {
     await next(`a checkout makes another machine the home of ${project}`, async () => {
       assert.doesNotMatch(await heir.run(`hypercore checkout ${project} ${project}`), /missing/);
-      await heir.run(`cd ${project}; hypercore up --no-build --yes`);
+      // Workloads could have written the files of a checkout, so the owner names what they reach.
+      const up = `cd ${project}; hypercore up --no-build --yes`;
+      const { code, out, err } = await heir.attempt(up);
+      if (code === 0) return;
+      const grants = /--yes grants nothing new.* or add: (.*)/.exec(out + err)?.[1];
+      assert.ok(grants, out + err);
+      await heir.run(`${up} ${grants}`);
     });
   }
 

@@ -50,8 +50,15 @@ export class BuildInputs implements AsyncDisposable {
     const writers = await Writers.of(all.map(({ resolved }) => resolved), inquiry);
     await using opening = new AsyncDisposableStack();
     const result = opening.use(new BuildInputs());
-    for (const { image, inputs = [] } of builds) {
+    for (const { image, inputs = [], arguments: words } of builds) {
       if (!writers.isNode || !inputs.some(({ resolved }) => writers.couldWriteInside(resolved))) continue;
+      // The builder would look for a Dockerfile that has appeared since, and was not checked.
+      const isLocal = inputs.some(({ argument }) => argument === words.at(-1));
+      if (isLocal && !words.includes("--file") && !inputs.some(({ role }) => role === "default-dockerfile")) {
+        throw new CommandError(
+          printable(`Cannot build "${image}": ${words.at(-1)} has no Dockerfile`, Infinity),
+        );
+      }
       for (const input of inputs) {
         if (input.role === "direct" && !writers.couldWriteInside(input.resolved)) continue;
         result.#open(input, image);
