@@ -2,6 +2,7 @@ import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ipv4Number } from "../lib/ipv4.ts";
+import { type ListeningSocket, parseSocket } from "../lib/listening_sockets.ts";
 import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
@@ -76,16 +77,6 @@ export interface PortRules {
   /** Subnets of the nodes that may do so, IPv4 CIDR; none if absent. */
   nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
-}
-
-/** A listening TCP socket or an unconnected UDP socket. */
-export interface ListeningSocket {
-  protocol: "tcp" | "udp";
-  /** IP address; absent for all addresses. */
-  address?: string;
-  port: number;
-  /** Name of the process; absent if unknown. */
-  program?: string;
 }
 
 interface PortForwardingOptions {
@@ -652,18 +643,4 @@ function staleFlows(
     }
   }
   return filters;
-}
-
-/** Parses a line of `ss -Hlntu`, with or without processes. */
-function parseSocket(line: string): ListeningSocket[] {
-  const [, protocol, host, port] = /^(tcp|udp) +\S+ +\d+ +\d+ +(\S+):(\d+) /.exec(line) ?? [];
-  if (protocol !== "tcp" && protocol !== "udp") return [];
-  const address = host.replace(/%.*|\[(::ffff:)?|\]/g, "");
-  const isAny = ["*", "0.0.0.0", "::"].includes(address);
-  return [{
-    protocol,
-    address: isAny ? undefined : address,
-    port: +port,
-    program: /\(\("([^"]*)"/.exec(line)?.[1],
-  }];
 }

@@ -62,6 +62,11 @@ export function isSlotVolumeOf(service: OfService, name: string): boolean {
   return OF_SLOT.exec(name)?.[1] === serviceStem(service);
 }
 
+/** Reports whether a name is a {@linkcode serviceVolumeName} or a {@linkcode slotVolumeName} of this service. */
+export function isOfService(service: OfService, name: string): boolean {
+  return name.startsWith(`${serviceStem(service)}..`);
+}
+
 /** Reports whether a name is a {@linkcode slotVolumeName}. */
 export function isOfSlot(name: string): boolean {
   return OF_SLOT.test(name);

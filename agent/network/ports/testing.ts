@@ -1,4 +1,5 @@
-import type { Ipv6Port, ListeningSocket, PortRules } from "../../../runtime/network/published_ports.ts";
+import type { ListeningSocket } from "../../../runtime/lib/listening_sockets.ts";
+import type { Ipv6Port, PortRules } from "../../../runtime/network/published_ports.ts";
 import type { PortSettings } from "../../spec/agent_ports.ts";
 
 /** The default ports of an agent. */

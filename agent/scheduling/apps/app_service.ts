@@ -23,6 +23,7 @@ import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { AppInventory } from "./inventory/mod.ts";
+import type { LeftVolumes } from "./left_volumes.ts";
 import type { OriginCopies } from "./origins/origin_copies.ts";
 import type { Restarts } from "./restarts.ts";
 import {
@@ -53,7 +54,8 @@ export interface AppServiceOptions {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   homes: AppHomes;
-  inventory: Pick<AppInventory, "of">;
+  inventory: Pick<AppInventory, "of" | "volumes">;
+  leftVolumes: Pick<LeftVolumes, "takeOverIdle">;
   backups: Pick<
     AppBackups,
     "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "hasOffsiteTarget" | "coveredFolders"
@@ -166,6 +168,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       checkAppName(application, `check out "${application.slice(0, 64)}"`);
       if (homeFolder === "") return changes.project(application);
       await changes.takeHome(application, homeFolder, optionsOf(context));
+      const owned = options.inventory.volumes(application).filter(({ isOwned }) => isOwned);
+      await options.leftVolumes.takeOverIdle(application, {
+        names: owned.map(({ name }) => name),
+        action: `check out "${application}"`,
+        signal: context.signal,
+      });
       return {};
     },
     beginCopy: (request, context) => options.originCopies.begin(request, optionsOf(context)),

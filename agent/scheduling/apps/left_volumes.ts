@@ -102,6 +102,28 @@ export class LeftVolumes {
     if (to !== nodeId) await recordSync.catchUpAll(to);
   }
 
+  /**
+   * Lets mirrors take over those of an application's volumes whose primary is unreachable, as far as they can. The volumes then get new
+   * mirrors, and can be backed up and exported. Leaves those to a failover whose node still has a running replica of the application.
+   */
+  async takeOverIdle(
+    application: string,
+    { names, ...call }: { names: readonly string[]; action: string; signal?: AbortSignal },
+  ): Promise<void> {
+    const { nodeId, core, volumeRecords, volumeRecords: { homes } } = this.options;
+    const slotIds = core.replicas(application).map(({ workload }) => workload.sourceRequest!.replica!.slotId);
+    // The home node itself fetches a managed directory, with the volumes that its services share.
+    const idle = volumeRecords.registers().filter((each) =>
+      names.includes(each.name) && each.holder !== "" && !this.#isLive(each.holder) &&
+      !this.#isUsed(each, slotIds) && homes.groupWith([each.name])?.group.isCovered !== true
+    );
+    for (const register of idle) {
+      const mirror = this.#successor([register], nodeId);
+      if (mirror === undefined) continue;
+      await this.bring({ volumes: [register.name], from: register.holder, to: mirror, mirror }, call);
+    }
+  }
+
   /** Reports whether a path is in a folder that is covered on the node of this name. */
   isInPlace(path: string, node: string): boolean {
     return this.options.volumeRecords.homes.all().some((home) =>

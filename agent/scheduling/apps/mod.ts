@@ -306,6 +306,7 @@ export function openApps(options: AppsOptions): Apps {
     states: appStates,
     homes,
     inventory,
+    leftVolumes,
     imageUpdates,
     imageChoice,
     core,

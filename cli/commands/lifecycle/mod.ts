@@ -5,10 +5,11 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import type { Finish } from "../../exit.ts";
+import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   clientCommand,
+  collected,
   graceOption,
   impliedOption,
   jsonOption,
@@ -55,9 +56,17 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
         ]),
       ),
     )
+    .addOption(
+      onlyFlag(
+        collected("--with <project>", "with --to-docker: migrate this application or directory too", String),
+      ),
+    )
     .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask")))
     .addOption(switchOption("--remove-orphans", "also remove the services that the files lack"))
     .action(async (ids, options) => {
+      if (options.with !== undefined && !options.toDocker) {
+        throw new UsageError("--with: it needs --to-docker");
+      }
       const run = options.toDocker
         ? (await import("../apps/way_back/mod.ts")).toDocker
         : options.rmi

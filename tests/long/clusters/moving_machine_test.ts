@@ -366,7 +366,7 @@ volumes: { rows: }`;
     });
     await succeeds(probe, "up", "--yes");
     await agent.ok("exec", "probe/web", "sh", "-c", "printf row >/rows/a");
-    assert.match(await succeeds(probe, "down", "--to-docker"), /web wrote on other nodes stays there/);
+    assert.doesNotMatch(await succeeds(probe, "down", "--to-docker"), /only the cluster has/);
     await probe.compose("up", "--detach");
     assert.equal(await docker.ok("exec", "probe-web-1", "cat", "/rows/a"), "row");
   });

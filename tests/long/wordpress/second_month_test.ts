@@ -209,10 +209,10 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
 
   await next("the data returns to plain folders", async () => {
     assert.match(
-      await heir.run("cd blog; ! hypercore down --to-docker 2>&1"),
+      await heir.run("cd blog; ! hypercore down --to-docker --with proxy --with gallery 2>&1"),
       /^! .*floating address[^]*needs your consent/m,
     );
-    await heir.run(`${EACH_PROJECT} (cd $project; hypercore down --to-docker --yes); done`);
+    await heir.run("cd blog; hypercore down --to-docker --with proxy --with gallery --yes");
     assert.doesNotMatch(await heir.run("findmnt --list --output TARGET"), /^\/srv\//m);
   });
 

@@ -142,7 +142,11 @@ export class AppInventory {
   #volumesAmong(application: string, candidates: Register[]): InventoryVolume[] {
     const { store, appVolumes, backupRecords } = this.#options;
     const claims = claimsOf(application, { store, volumeRecords: { registers: () => candidates } });
-    const { volumes: directories, origins, outdated } = store.folders(application);
+    const { volumes: directories, origins } = store.folders(application);
+    // Another application that mounts the same volume may have taken it to Docker.
+    const outdatedIds = new Set(
+      [...store.allFolders()].flatMap(([, { outdated }]) => Object.values(outdated)),
+    );
     const used = store.names.has(application) ? appVolumes.used(application) : [];
     const usedIds = new Set(used.map(({ id }) => id));
     const isListed = this.listsName(application, claims);
@@ -175,7 +179,7 @@ export class AppInventory {
         isOwned: owning.length > 0 ? owning.some(isOwned) : isOwned(register),
         directory: directories.find(({ volume }) => volume === name)?.path,
         dockerVolume: origins.find(({ volume }) => volume === name)?.dockerVolume,
-        isOutdated: outdated[name] === id,
+        isOutdated: outdatedIds.has(id),
       });
     });
     return volumes.sort((a, b) => compareTexts(a.name, b.name) || a.createdAtMs - b.createdAtMs);

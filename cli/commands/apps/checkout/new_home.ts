@@ -97,9 +97,9 @@ export async function takeHome(
   const { application, action, interrupt, options, api } = checkout;
   const fail = api.failure(action, interrupt);
   const root = new RootAccess(options.dataDir, application);
-  await api.client(AppService).getProject({ application, homeFolder: folder }, interrupt.callOptions).catch(
-    fail,
-  );
+  // Mirrors may have to take over many volumes.
+  const call = { ...interrupt.callOptions, timeoutMs: 0 };
+  await api.client(AppService).getProject({ application, homeFolder: folder }, call).catch(fail);
   const consent = await checkoutConsent({ folder, application: { name: application } }, checkout.io);
   await grantConsent([consent], { paragraphs: [], options: {}, action, io: checkout.io });
   for (const { path, isShared } of mounts) {
@@ -116,7 +116,20 @@ export async function takeHome(
     `${folder} on ${node} is the home of ${application}`,
     ...mounts.map(({ path }) => `${path} has the live files; a shell that is there needs "cd ."`),
     ...formerPaths.map((path) => `the path ${path} is removed`),
+    ...await unavailableVolumes(checkout),
   ];
+}
+
+/** Returns a warning for each volume of the application's inventory whose node is unreachable. */
+async function unavailableVolumes({ application, action, interrupt, api }: Checkout): Promise<string[]> {
+  const { volumes } = await api.client(AppService).getInventory({ application }, interrupt.callOptions)
+    .catch(api.failure(action, interrupt));
+  return volumes.filter(({ node }) => node?.isReachable === false).map(({ name, node }) =>
+    `warning: the volume ${name} is on ${
+      node!.name
+    }, which is unreachable, and no mirror has taken it over. ` +
+    `Start ${node!.name}. If it is gone for good, ${adviseNodeLost(node!.name)}`
+  );
 }
 
 /** Returns the lines about the real paths whose files have stayed behind. */

@@ -155,7 +155,10 @@ function canAsk({ options, io }: Deployment): boolean {
 }
 
 /** Returns how to read a project as Compose has, by the labels of its containers. */
-function sourceOf(project: DockerProject, { options, action, io }: Deployment): ProjectSource {
+export function sourceOf(
+  project: DockerProject,
+  { options, action, io }: Pick<Deployment, "options" | "action" | "io">,
+): ProjectSource {
   const { name, containers } = project;
   const [cwd = "/"] = foldersOf(project);
   // A container that a later `up` has left alone keeps its labels, which lack the files that were added since.
@@ -171,8 +174,6 @@ function sourceOf(project: DockerProject, { options, action, io }: Deployment): 
       Infinity,
     ));
   }
-  const variables = Object.entries(io.environment()).filter(([name]) => !name.startsWith("COMPOSE_"));
-  const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
   const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
   // These name paths and services of the command's own project.
   const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
@@ -185,8 +186,15 @@ function sourceOf(project: DockerProject, { options, action, io }: Deployment): 
       projectName: name,
       activeServices: running.map(serviceOf),
     },
-    io: { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env },
+    io: inDirectory(cwd, io),
   };
+}
+
+/** Returns the surroundings of a shell in another project's directory, without the variables that select the command's own project. */
+export function inDirectory(cwd: string, io: Deployment["io"]): Deployment["io"] {
+  const variables = Object.entries(io.environment()).filter(([name]) => !name.startsWith("COMPOSE_"));
+  const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
+  return { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env };
 }
 
 function isOnlyTraefik({ containers }: DockerProject): boolean {

@@ -19,8 +19,20 @@ const CONFIG_MS = 30_000;
 /** The part of `docker compose config` that a move needs. */
 export interface ComposeConfig {
   name: string;
-  services: Record<string, { image?: string; container_name?: string }>;
+  services: Record<string, ComposeService>;
   networks?: Record<string, { name: string; external?: boolean }>;
+  volumes?: Record<string, { name: string; external?: boolean }>;
+}
+
+interface ComposeService {
+  image?: string;
+  container_name?: string;
+  profiles?: string[];
+  network_mode?: string;
+  /** `published` is a port or a range such as `8000-8009`. */
+  ports?: { published?: string | number; host_ip?: string; protocol?: string }[];
+  scale?: number;
+  deploy?: { replicas?: number };
 }
 
 /** Returns a project as Compose reads it, with all profiles. Throws if Compose cannot. */

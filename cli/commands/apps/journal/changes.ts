@@ -1,5 +1,6 @@
 import type { JsonValue } from "@bufbuild/protobuf";
 import type { Destination } from "../../../../agent/node/root_access.ts";
+import type { ProjectOptions } from "../../../options/mod.ts";
 
 /** Where a deployment notes what must be undone even if its command dies. */
 export interface Journal {
@@ -25,6 +26,7 @@ export interface Changes {
   takeOvers: BegunTakeOver[];
   /** Set while Compose creates containers for the way back. */
   liftedBarriers: Barrier[];
+  /** In the order in which Docker starts them. */
   departures: Departure[];
 }
 
@@ -44,6 +46,9 @@ export interface Departure {
   /** The working directory and the variables with which Compose reads it. */
   cwd: string;
   env: Record<string, string>;
+  /** The flags that select the project in Docker, and the keys of the services that run there. Version 0.4.0 stored neither. */
+  selection?: ProjectOptions;
+  services?: string[];
   destinations: Destination[];
   /** Names of the volumes of its covered folders. */
   released: string[];

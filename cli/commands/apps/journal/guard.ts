@@ -9,7 +9,7 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { completeDeparture } from "../way_back/completion.ts";
+import { completeDepartures, removeRemaining } from "../way_back/completion.ts";
 import type { Changes } from "./changes.ts";
 import { lockLog, readJournal, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
@@ -73,6 +73,7 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
   const api = connectApi(options, io);
   const save = () => io.writePrivateFile(`${path}.json`, JSON.stringify(journal));
   if (await mayComplete(changes, api)) return;
+  await removeRemaining(changes.departures, { options, api, io });
   const outcome = await undoChanges({ changes, save }, { options, api, io });
   if (outcome === "rolling out") return;
   for (const request of changes.copies) {
@@ -80,8 +81,7 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
       .catch(api.failure("Cannot delete the unused copies"))
       .catch((error) => io.err(formatLines([`warning: ${error.message}`])));
   }
-  const departure = changes.departures.at(0);
-  const hasLeft = departure !== undefined && await completeDeparture(departure, { options, api, io, save });
+  const hasLeft = await completeDepartures(changes.departures, { options, api, io, save });
   await io.err(
     outcome === "serving" || hasLeft ? "the deployment has succeeded\n" : "the deployment was interrupted\n",
   );

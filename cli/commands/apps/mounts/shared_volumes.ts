@@ -88,10 +88,12 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
   return `no node shows; first run "hypercore checkout ${application} FOLDER" as root on a node`;
 }
 
-/** Throws {@linkcode CommandError} if other applications run with a shared volume of these covers, or can write to a covered folder. */
+/** Throws {@linkcode CommandError} if other applications run with a shared volume of these covers, or can write to a covered folder. `except` names applications that leave too. */
 export async function requireNoSharers(
   covers: readonly Cover[],
-  { known, api, action }: Pick<Deployment, "known" | "api" | "action">,
+  { known, api, action, except }: Pick<Deployment, "known" | "api" | "action"> & {
+    except?: readonly string[];
+  },
 ): Promise<void> {
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const running = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) => workloads)
@@ -100,15 +102,17 @@ export async function requireNoSharers(
     const isShared = ownSharedVolumes({ known }).includes(volume);
     const user = running.find(({ sourceRequest: request }) =>
       request?.replica?.application !== application &&
+      !except?.includes(request?.replica?.application ?? "") &&
       request?.mounts.some(({ type, source, readOnly }) =>
         type === "bind" && (isShared || !readOnly) && needsCover(source, { path })
       )
     );
     if (user === undefined) continue;
     const name = user.sourceRequest!.replica?.application ?? user.id;
+    const joint = except && user.sourceRequest!.replica ? `, or add "--with ${name}" to migrate both` : "";
     throw new CommandError(
       printable(
-        `${action}: ${name} would lose the volume ${volume}; first run "hypercore stop ${name}"`,
+        `${action}: ${name} would lose the volume ${volume}; first run "hypercore stop ${name}"${joint}`,
         Infinity,
       ),
     );

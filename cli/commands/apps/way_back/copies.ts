@@ -47,8 +47,11 @@ export async function openCopies(
   return copies;
 }
 
-/** Copies the volumes of this node, which may be in use. */
-export async function beginCopies(copies: readonly PlainCopy[], { api, io, signal }: Copying): Promise<void> {
+/** Throws `exhausted` unless the disks have room for all these copies. */
+export async function requireRoom(
+  copies: readonly PlainCopy[],
+  { api, signal }: Pick<Copying, "api" | "signal">,
+): Promise<void> {
   // The node deletes unused images for a planned volume. Its refusal does not count, because a copy may take its reserve.
   const reclaim = async (bytes: number) => {
     const volumes = [{ sizeBytes: BigInt(Math.ceil(bytes)), copies: 1 }];
@@ -57,6 +60,10 @@ export async function beginCopies(copies: readonly PlainCopy[], { api, io, signa
     });
   };
   await PlainCopy.requireRoom(copies, { reclaim, signal });
+}
+
+/** Copies the volumes of this node, which may be in use. */
+export async function beginCopies(copies: readonly PlainCopy[], { io, signal }: Copying): Promise<void> {
   for (const copy of copies.filter(isLocal)) await announce(copy, io).then(() => copy.begin(signal));
   for (const copy of copies.filter(isLocal)) await copy.catchUp(signal);
 }

@@ -3,10 +3,10 @@
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
-import { composeFlags } from "../../project.ts";
+import { composeFlags, composeInput } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";
-import { DockerEngine, type DockerState } from "../docker/engine.ts";
+import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
 import { projectFolders } from "../docker/notice.ts";
 import {
   type DockerProject,
@@ -19,6 +19,7 @@ import {
 import { findDocker, idMapsOfEngine, localEngine } from "../docker/survey.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { Journal } from "../journal/changes.ts";
 import type { Leaving } from "./leaving.ts";
@@ -29,18 +30,22 @@ const KEEP_IMAGES = "--pull=missing";
 /** What leads to the project in Docker. */
 type Located = Pick<Leaving, "options" | "io"> & {
   project: { application: { name: string }; folder: string };
+  /** Keys of the services that are to run; by default those of the active profiles. */
+  services?: readonly string[];
 };
 
 /**
- * Returns the folders of Docker's volumes; none if the project has only folders, or the machine has no Docker. Compose creates the containers that are missing, because
- * only a container can have an anonymous volume. It replaces those of other images, which a reboot would start.
+ * Returns the directories of Docker's volumes, for all volumes that none of the `folders` receives; none if the machine has no Docker.
+ * Compose creates the containers that are missing, because only a container can have an anonymous volume. It replaces those of other
+ * images, which a reboot would start.
  */
 export async function volumeDestinations(
-  leaving: Leaving & { journal: Journal },
+  leaving: Leaving & { journal: Journal; folders: readonly Destination[] },
   signal: AbortSignal,
 ): Promise<Destination[]> {
-  const { project: { application: { name: application, services } }, io } = leaving;
-  const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
+  const { project: { application: { name: application, services } }, folders, io } = leaving;
+  const names = leaving.volumes.map(({ name }) => name)
+    .filter((name) => !folders.some(({ volume }) => volume === name));
   if (DockerEngine.find(io) === undefined) return [];
   const { engine, info, docker: before } = await localEngine(io);
   if (names.length === 0 && !projectOf(before, leaving)?.containers.length) return [];
@@ -53,7 +58,9 @@ export async function volumeDestinations(
   ) {
     await engine.change(["volume", "create", name]);
   }
-  const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES];
+  const keys = Object.keys(leaving.compose?.config.services ?? {})
+    .filter((key) => services.some(({ name }) => name === serviceNameOf(key)));
+  const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES, "--", ...keys];
   await withoutBarrier(() => engine.compose(create, signal), {
     application,
     engine,
@@ -63,29 +70,73 @@ export async function volumeDestinations(
   const found = new Map<string, Destination>();
   for (const service of services) {
     for (const [at, container] of containersOf(service, project).entries()) {
-      for (const [target, { Name, Mountpoint, Driver, Options }] of volumesOf(container, docker)) {
+      for (const [target, source] of volumesOf(container, docker)) {
         const volume = service.template!.mounts.find((each) => each.target === target)?.source ??
           slotVolumeName(
             slotId({ application, service: service.name, slot: service.isGlobal ? leaving.nodeId : at + 1 }),
             target,
           );
-        if (!names.includes(volume) || Options?.type === "tmpfs") continue;
-        if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
-          throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);
-        }
-        const path = await Deno.realPath(Mountpoint);
+        if (!names.includes(volume) || source.Options?.type === "tmpfs") continue;
+        const path = await directoryOf(source);
         const isShifted = container.HostConfig.UsernsMode !== "host";
-        found.set(path, {
-          path,
-          volume,
-
-          isPrivate: true,
-          idMaps: isShifted ? idMaps : undefined,
-        });
+        found.set(path, { path, volume, isPrivate: true, idMaps: isShifted ? idMaps : undefined });
       }
     }
   }
+  for (const volume of new Set(names).difference(new Set(found.values().map(({ volume }) => volume)))) {
+    const source = await unmountedVolume(volume, { ...leaving, engine, projectName: project.name });
+    if (source === undefined) continue;
+    const path = await directoryOf(source);
+    if (found.has(path)) {
+      throw new Error(
+        `Docker's volume ${source.Name} cannot take both ${found.get(path)!.volume} and ${volume}. ` +
+          'Delete the one that you do not need with "hypercore volume remove"',
+      );
+    }
+    found.set(path, { path, volume, isPrivate: true, idMaps });
+    await io.err(
+      formatLines([`no active service mounts ${volume}; its data goes to Docker's volume ${source.Name}`]),
+    );
+  }
   return [...found.values()];
+}
+
+/**
+ * Returns the volume of Docker for a volume that none of the created containers mounts, and creates it if it is missing. It has the name
+ * and the labels with which Compose finds it once a service needs it. Returns undefined if an earlier run has given the data to a directory.
+ */
+async function unmountedVolume(
+  volume: string,
+  { engine, projectName, ...leaving }: Leaving & { engine: DockerEngine; projectName: string },
+): Promise<DockerVolume | undefined> {
+  const application = leaving.project.application.name;
+  const declared = Object.entries(leaving.compose?.config.volumes ?? {}).find(([, { name }]) =>
+    name === volume
+  );
+  const suffix = volume.startsWith(`${application}_`) ? volume.slice(application.length + 1) : undefined;
+  const name = declared === undefined && suffix !== undefined ? `${projectName}_${suffix}` : volume;
+  const [present] = await engine.inspect("volume", [name]);
+  if (present === undefined) {
+    const isReturned = Object.hasOwn(leaving.known.folders?.outdated ?? {}, volume);
+    if (isReturned && isFolderVolume(volume, application)) return undefined;
+    const labels = { project: projectName, volume: declared?.[0] ?? suffix ?? volume };
+    const flags = Object.entries(labels).map(([key, value]) => `--label=com.docker.compose.${key}=${value}`);
+    await engine.change(["volume", "create", ...flags, "--", name]);
+    return (await engine.inspect("volume", [name]))[0];
+  }
+  // A token can choose the name of a volume, and must not replace another project's data that way.
+  if (declared !== undefined || labelOf(present, "project") === projectName) return present;
+  throw new Error(
+    `Docker's volume ${name} does not belong to the project ${projectName}, so it cannot take the data of ${volume}. ` +
+      `Remove one of the two volumes. "hypercore volume export ${volume}" saves the cluster's data`,
+  );
+}
+
+async function directoryOf({ Name, Mountpoint, Driver, Options }: DockerVolume): Promise<string> {
+  if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
+    throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);
+  }
+  return await Deno.realPath(Mountpoint);
 }
 
 /** Throws if Docker runs a container of the project, or one that can write to these destinations. */
@@ -109,8 +160,9 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
   const engine = DockerEngine.find(leaving.io)!;
   if (engine !== undefined) await liftBarrier(leaving.project.application.name, engine);
   if (project === undefined) return;
+  const config = ["config", "--format=json", "--", ...leaving.services ?? []];
   const { services } = JSON.parse(
-    await engine.compose([...composeFlags(leaving.options, leaving.io), "config", "--format=json"], signal),
+    await engine.compose([...composeFlags(leaving.options, leaving.io), ...config], signal),
   );
   for (const container of project.containers) {
     const service = services[labelOf(container, "service")!];
@@ -122,13 +174,14 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
 
 /** Runs `docker compose up -d` for all services `except` some, by their names in the cluster. Returns false if the machine has no Docker. */
 export async function startProject(
-  { options, io }: Located,
+  { options, services, io }: Located,
   { except, signal }: { except: readonly string[]; signal: AbortSignal },
 ): Promise<boolean> {
   const engine = DockerEngine.find(io);
   if (engine === undefined) return false;
   const flags = composeFlags(options, io);
-  const keys = (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
+  const keys = services ??
+    (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
   const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
   await engine.compose([...flags, "up", "--detach", KEEP_IMAGES, "--", ...wanted], signal);
   return true;
@@ -151,8 +204,10 @@ async function stateOf({ io }: Located): Promise<DockerState> {
 }
 
 function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {
-  return projectsNamed(leaving.project.application.name, {
+  const named = projectsNamed(leaving.project.application.name, {
     projects: projectsOf(docker),
     folders: projectFolders(leaving),
-  }).at(0);
+  });
+  const { projectName } = composeInput(leaving.options, leaving.io);
+  return named.find(({ name }) => name === projectName) ?? named.at(0);
 }

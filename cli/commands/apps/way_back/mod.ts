@@ -1,19 +1,16 @@
 /**
- * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes named volumes to Docker's
- * (docker_project.ts). Real paths stay as they are. No path changes until all copies are complete, and the cluster has noted that its volumes
+ * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes all other volumes of the inventory
+ * to Docker's (docker_project.ts). Real paths stay as they are. selection.ts reads the projects, and plan.ts checks them before anything
+ * stops. No path changes until all copies are complete, and the cluster has noted that its volumes
  * are outdated. From then on, a repetition only installs the copies that are left. If the command dies or fails, its guard starts the
- * application again, or, once that is removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
+ * applications again, or, once they are being removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
  */
 
 import { ConnectError } from "@connectrpc/connect";
-import type { Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
-import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
+import type { PlainCopy } from "../../../../agent/node/root_access.ts";
 import { originalText } from "../../../../agent/spec/home/home_text.ts";
-import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
@@ -22,15 +19,14 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { TargetOptions } from "../../lifecycle/targets.ts";
+import { composeInput } from "../../project.ts";
+import type { Deployment } from "../deployment.ts";
 import { readProject } from "../read_project.ts";
-import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
-import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
 import type { Departure } from "../journal/changes.ts";
 import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
-import { knownFolders } from "../mounts/known_folders.ts";
-import { rootAccess } from "../mounts/root.ts";
-import { grantConsent } from "../consent/mod.ts";
+import { isRootOnNode } from "../mounts/root.ts";
+import { changeApplication } from "./completion.ts";
 import {
   beginCopies,
   finishCopies,
@@ -39,51 +35,49 @@ import {
   openCopies,
   receiveCopies,
   removeReleased,
+  requireRoom,
 } from "./copies.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
-import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
-import { planImages, type ReturnedImage, returnImages } from "./images.ts";
-import type { Leaving } from "./leaving.ts";
-import { strayEntries } from "./stray_entries.ts";
-import { hasBarrier } from "../docker/barrier.ts";
-import { DockerEngine } from "../docker/engine.ts";
+import { returnImages } from "./images.ts";
+import type { SelectedProject } from "./leaving.ts";
+import { type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
+import { awaitFreePorts } from "./ports.ts";
+import { selectProject, sourceOfOther, startCommand } from "./selection.ts";
 
 const GOES_ON =
   "it is too late to undo this: the way back continues in the background, and starts the project in Docker\n";
 
-type Writing = Leaving & {
-  application: string;
+/** What all projects of a run share. */
+interface Run extends Pick<Deployment, "options" | "api" | "io"> {
   journal: CommandJournal;
   graceMs?: number;
   signal: AbortSignal;
-};
-
-/** What returns besides the named volumes. */
-interface Plan {
-  folders: Destination[];
-  images: ReturnedImage[];
 }
+
+/** A project whose data is being copied. `held` closes its copies. */
+type Writing = Plan & Run & { application: string; copies: PlainCopy[]; held: DisposableStack };
 
 /** Runs `hypercore down --to-docker`. */
 export async function toDocker(
   given: readonly string[],
-  options: TargetOptions & { yes?: true },
+  options: TargetOptions & { yes?: true; with?: string[] },
   terminal: Io,
 ): Promise<number> {
   const project = await readProject({ ...options, services: [] }, terminal);
   const { name } = project.application;
   if (given.some((each) => each !== name) || options.id !== undefined) {
     throw new UsageError(
-      `--to-docker: it returns the whole project of this folder, "${name}"; name nothing else`,
+      `--to-docker: it returns the whole project of this folder, "${name}"; name other projects with --with`,
     );
   }
   const action = `Cannot return "${name}" to Docker`;
-  const root = rootAccess({ project, options, io: terminal });
-  if (root === undefined) {
+  if (!isRootOnNode({ options, io: terminal })) {
     throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
   }
   await using journal = new CommandJournal({ project, options, io: terminal });
-  const { io } = journal.output;
+  // The working directory of the process is gone once a managed directory has become a plain one.
+  const cwd = terminal.cwd();
+  const io = { ...journal.output.io, cwd: () => cwd };
   const api = connectApi(options, io);
   const fail = (error: Error): never => {
     if (error instanceof ConnectError) throw apiError(action, api, error);
@@ -91,263 +85,184 @@ export async function toDocker(
       ? error
       : new CommandError(`${action}: ${printable(error.message, Infinity)}`);
   };
-  await journal.awaitEarlier(name);
-  const { leaving, ...planned } = await plan({ project, options, action, root, api, io }).catch(fail);
-  using interrupt = untilInterrupted(io);
-  await carryOut(planned, {
-    ...leaving,
-    application: name,
-    journal,
-    graceMs: options.grace,
-    signal: interrupt.signal,
-  }).catch(
-    (error) => {
-      throw interrupt.error(action, () => fail(error));
-    },
+  const plans = await selectProjects(project, { options, action, api, io, journal }).then(planProjects).catch(
+    fail,
   );
+  using interrupt = untilInterrupted(io);
+  await carryOut(plans, { options, api, io, journal, graceMs: options.grace, signal: interrupt.signal })
+    .catch(
+      (error) => {
+        throw interrupt.error(action, () => fail(error));
+      },
+    );
   return exitCode.ok;
 }
 
-/** Finds the volumes, folders and images, and asks if need be. Changes nothing. */
-async function plan(
-  command: Omit<Leaving, "known" | "node" | "nodeId" | "volumes">,
-): Promise<Plan & { leaving: Leaving }> {
-  const { project, project: { application }, root, api } = command;
-  const known = await knownFolders(project, command);
-  const { node, nodeId } = known;
-  const home = known.folders?.home ?? known.home;
-  if (home !== undefined && home.nodeId !== nodeId) {
-    throw new Error(
-      `its home is ${home.node}; run this command there, or first "hypercore checkout ${application.name} FOLDER"`,
-    );
+/** Returns the command's own project, followed by those of `--with`. */
+async function selectProjects(
+  own: Deployment["project"],
+  { journal, ...command }: Pick<Deployment, "options" | "action" | "api" | "io"> & Pick<Run, "journal">,
+): Promise<SelectedProject[]> {
+  await journal.awaitEarlier(own.application.name);
+  const selected = [await selectProject(own, command)];
+  const isSelected = (name: string) => selected.some(({ project }) => project.application.name === name);
+  for (const given of command.options.with ?? []) {
+    if (isSelected(given)) continue;
+    const source = await sourceOfOther(given, command);
+    const project = await readProject({ ...source.options, services: [] }, source.io);
+    if (isSelected(project.application.name)) continue;
+    await journal.awaitEarlier(project.application.name);
+    selected.push(await selectProject(project, { ...command, ...source }));
   }
-  const covered = await coveredFolders({ ...command, known });
-  const filled = await filledPaths({ ...command, known });
-  const folders = [...covered, ...filled];
-  const returned = returnedByOthers({ ...command, known });
-  // Docker runs one replica of a global service, which gets the data of this node's.
-  application.services = application.services.map((each) =>
-    each.isGlobal ? onNode(each, { id: nodeId }) : each
-  );
-  const { names, slots } = mountedVolumes(application, nodeId);
-  const ofPaths = [
-    ...(await root.covers()).map(({ volume }) => volume),
-    ...filledMounts({ project, known }).map(({ mount }) => mount.source),
-  ];
-  const leaving = {
-    ...command,
-    known,
-    node,
-    nodeId,
-    volumes: await selectedVolumes({
-      names: [...names.filter((name) => !returned.includes(name)), ...ofPaths],
-      slots,
-    }, api),
-  };
-  await requireWholeProject(leaving);
-  await requireOwnVolumes(leaving);
-  const images = await planImages(leaving);
-  await requireStopped(folders, leaving);
-  await confirm({ covered, filled }, leaving);
-  return { leaving, folders, images };
+  return selected;
 }
 
-/** Returns the names of the mounted volumes that other applications have returned to Docker. Throws if one still has to. */
-function returnedByOthers(leaving: Pick<Leaving, "project" | "known" | "action">): string[] {
-  const mounts = mountsOfOthers(leaving);
-  const waiting = mounts.find(({ shared }) => !shared.isOutdated)?.shared;
-  if (waiting === undefined) return mounts.map(({ mount }) => mount.source);
-  throw new Error(
-    `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} has returned; first run ` +
-      `"hypercore stop ${leaving.project.application.name}", and this command for ${waiting.application}`,
-  );
-}
-
-async function requireWholeProject(
-  { project: { application }, known, volumes, api, io }: Leaving,
-): Promise<void> {
-  const state = await findApplication(api, application.name);
-  if (state === undefined && volumes.length === 0 && !await hasBarrier(application.name, io)) {
-    throw new Error("the cluster has neither that application nor its volumes");
-  }
-  if (state?.status === "rolling out" || known.folders?.origins.some(({ isIncomplete }) => isIncomplete)) {
-    throw new Error("a deployment of it has not finished; wait for that, or repeat it");
-  }
-  for (const { name, volumes: used } of state?.services ?? []) {
-    const left = Object.keys(used).find((each) =>
-      !each.includes("/") && !volumes.some(({ name }) => name === each)
-    );
-    if (left === undefined || application.services.some((each) => each.name === name && each.isGlobal)) {
-      continue;
-    }
-    throw new Error(
-      `its service ${name} has data in ${left}, which these Compose files do not mount; give the -f and --profile of its deployment`,
-    );
-  }
-}
-
-/** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the application's services. */
-async function requireOwnVolumes(leaving: Leaving): Promise<void> {
-  const { project: { application }, volumes, root, api } = leaving;
-  await requireNoSharers(await root.covers(), leaving);
-  const names = volumes.map(({ name }) => name);
-  for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
-    if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);
-    if (volumes.some((each) => each.name === name && each.node !== node)) {
-      throw new Error(`the volume ${name} has moved; try again`);
-    }
-  }
-  const { states } = await api.client(ClusterService).list({});
-  for (const { id, sourceRequest: request } of states.flatMap(({ workloads }) => workloads)) {
-    const shared = request && requestedVolumes(request).find((name) => names.includes(name));
-    if (shared === undefined || request!.replica?.application === application.name) continue;
-    throw new Error(`the workload ${request!.name || id} uses the volume ${shared} too; remove it first`);
-  }
-}
-
-/** Asks before it replaces files that the user may have edited, and before visitors lose their way. */
-async function confirm(
-  { covered, filled }: Record<"covered" | "filled", readonly Destination[]>,
-  leaving: Leaving,
-): Promise<void> {
-  const { volumes, node, api, io } = leaving;
-  const { members } = await api.client(ClusterAdminService).members({});
-  const text = formatLines([
-    ...covered.map(({ path }) =>
-      `= makes ${path} a plain folder with the same files, and removes its volume`
-    ),
-    ...filled.map(({ path, volume }) =>
-      `! replaces ${path} by the files of ${volume}, and sets it aside with your edits`
-    ),
-    ...volumes.filter((each) => each.node !== node).map((each) =>
-      `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
-    ),
-    ...strayEntries(members, leaving),
-  ]);
-  const paragraphs = [{ text, needsConsent: /^!/m.test(text), isOnce: true }];
-  if (!await grantConsent([], { ...leaving, paragraphs })) await io.err(text);
-}
-
-async function carryOut({ folders, images }: Plan, writing: Writing): Promise<void> {
-  const { journal, signal } = writing;
-  using held = new DisposableStack();
-  const copies: PlainCopy[] = [];
-  let departure: Departure;
-  await journal.begin([writing]);
+async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
+  const { journal, io, signal } = run;
+  using all = new DisposableStack();
+  const projects = plans.map((plan): Writing => {
+    const held = all.use(new DisposableStack());
+    return { ...run, ...plan, application: plan.project.application.name, copies: [], held };
+  });
+  const { departures } = journal.changes;
+  await journal.begin(projects);
   try {
-    await returnImages(images, writing);
-    const destinations = [...folders, ...await volumeDestinations(writing, signal)];
-    await requireStopped(destinations, writing);
-    copies.push(...await openCopies(destinations, { ...writing, held }));
-    await beginCopies(copies, writing);
-    departure = await depart(copies, writing);
-    await receiveCopies(copies, writing);
+    for (const writing of projects) await prepare(writing);
+    await requireRoom(projects.flatMap(({ copies }) => copies), run);
+    for (const writing of projects) await beginCopies(writing.copies, writing);
+    await depart(projects, run);
+    for (const writing of projects) await receiveCopies(writing.copies, writing);
   } catch (error) {
-    await undo(copies, { ...writing, held });
+    await undo(projects, run);
     throw error;
   }
   try {
-    await installCopies(copies, { ...writing, held });
-    departure.isInstalled = true;
-    await journal.save();
-    await restorePolicies(writing, signal);
-    await removeReleased(departure.released, writing);
+    for (const [at, writing] of projects.entries()) {
+      await installCopies(writing.copies, writing);
+      departures[at].isInstalled = true;
+      await journal.save();
+    }
+    // A project may mount the data of another one, so Docker can start none of them before all have their data.
+    for (const [at, writing] of projects.entries()) {
+      await restorePolicies({ ...writing, services: departures[at].services }, signal);
+      await removeReleased(departures[at].released, writing);
+    }
+    await awaitFreePorts(projects, signal);
     signal.throwIfAborted();
   } catch (cause) {
-    await writing.io.err(GOES_ON);
+    await io.err(GOES_ON);
     throw new Error(
       `${reasonOf(cause)}; remove the cause, and if the project does not start then, repeat this command`,
       { cause },
     );
   }
-  await report(departure, writing);
+  for (const [at, writing] of projects.entries()) await report(departures[at], writing);
+  if (departures.some(({ released }) => released.length > 0)) {
+    await io.err('first run "cd ." in each other shell that is in its folders\n');
+  }
   await journal.end("succeeded");
 }
 
-/** Stops the application, copies its last changes on this node, and removes it. Returns what the journal has for the remaining steps. */
-async function depart(copies: readonly PlainCopy[], writing: Writing): Promise<Departure> {
-  const { application, project: { folder }, journal, api, io, signal } = writing;
-  const cwd = io.cwd(); // a covered folder cannot be entered after its last copy
-  const destinations = copies.map(({ destination }) => destination);
+/** Gives Docker the images, containers and volumes of a project, and opens its copies. */
+async function prepare(writing: Writing): Promise<void> {
+  const folders = [...writing.covered, ...writing.filled];
+  await returnImages(writing.images, writing);
+  const destinations = [...folders, ...await volumeDestinations({ ...writing, folders }, writing.signal)];
   await requireStopped(destinations, writing);
-  const state = await findApplication(api, application, signal);
-  const services = state?.services ?? [];
-  const running = services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
-  if (state !== undefined) {
-    const stopped = { application, services: running, isSettled: false };
-    await journal.add("stoppedServices", stopped);
-    await io.err(`stopping ${application}\n`);
-    await change("stop", writing);
-    stopped.isSettled = true;
-  }
-  await finishCopies(copies, writing);
-  await requireOwnVolumes(writing);
-  signal.throwIfAborted();
-  const departure = {
-    application,
-    folder,
-    cwd,
-    env: io.environment(),
-    destinations,
-    released: copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination.volume),
-    wasRunning: running.length > 0 && state?.status !== "stopped",
-    idleServices: services.map(({ name }) => name).filter((name) => !running.includes(name)),
-  };
-  await journal.add("departures", departure);
-  if (state !== undefined) await change("remove", writing);
-  return departure;
+  writing.copies.push(...await openCopies(destinations, writing));
 }
 
-/** Starts the application again. If that is removed already, leaves an interrupted command or an unfinished removal to its guard. */
-async function undo(
-  copies: readonly PlainCopy[],
-  writing: Writing & { held: DisposableStack },
-): Promise<void> {
-  const { application, journal, held, api, io, signal } = writing;
-  await undoChanges(journal, writing);
-  const hasStopped = journal.changes.stoppedServices.length > 0;
-  const state = hasStopped ? await findApplication(api, application) : undefined;
-  const isRemoved = hasStopped && state === undefined;
-  const isRemoving = state?.status === "removing" && journal.changes.departures.length > 0;
-  if (isRemoving || (isRemoved && signal.aborted)) return await io.err(GOES_ON);
+/** Stops the applications, copies their last changes on this node, notes their departures in the journal, and removes them. */
+async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<void> {
+  const departures: Departure[] = [];
+  const deployed: Writing[] = [];
+  for (const writing of projects) {
+    const { application, project: { folder }, compose, options, copies } = writing;
+    const destinations = copies.map(({ destination }) => destination);
+    await requireStopped(destinations, writing);
+    const state = await findApplication(api, application, signal);
+    const services = state?.services ?? [];
+    const running = services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
+    const { files: file, envFiles: envFile, profiles, projectName, projectDirectory } = composeInput(
+      options,
+      writing.io,
+    );
+    departures.push({
+      application,
+      folder,
+      cwd: writing.io.cwd(),
+      env: writing.io.environment(),
+      selection: {
+        file: [...file],
+        envFile: [...envFile],
+        profile: [...profiles],
+        projectName,
+        projectDirectory,
+      },
+      services: compose?.started,
+      destinations,
+      released: copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination.volume),
+      wasRunning: running.length > 0 && state?.status !== "stopped",
+      idleServices: services.map(({ name }) => name).filter((name) => !running.includes(name)),
+    });
+    if (state === undefined) continue;
+    deployed.push(writing);
+    await journal.add("stoppedServices", { application, services: running, isSettled: false });
+  }
+  await allDone(deployed.map(async (writing, at) => {
+    await io.err(`stopping ${writing.application}\n`);
+    await changeApplication("stop", writing);
+    journal.changes.stoppedServices[at].isSettled = true;
+  }));
+  await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
+  for (const writing of projects) await requireOwnVolumes(writing);
+  signal.throwIfAborted();
+  journal.changes.departures.push(...departures);
+  await journal.save();
+  await allDone(deployed.map((writing) => changeApplication("remove", writing)));
+}
+
+/** Starts the applications again. Once one may have been removed, leaves an interrupted command or an unfinished removal to its guard. */
+async function undo(projects: readonly Writing[], run: Run): Promise<void> {
+  const { journal, api, io, signal } = run;
+  const { departures, stoppedServices } = journal.changes;
+  const findAll = () =>
+    Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
+  // Starting only some of the applications again would leave the site divided between Docker and the cluster.
+  if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(GOES_ON);
+  await undoChanges(journal, run);
+  const states = await findAll();
+  const removed = stoppedServices.filter((_, at) => states[at] === undefined);
+  const isRemoving = states.some((state) => state?.status === "removing") && departures.length > 0;
+  if (isRemoving || (removed.length > 0 && signal.aborted)) return await io.err(GOES_ON);
   await journal.end("failed");
-  for (const copy of copies) if (!isOutdated(copy, writing)) await copy.discard();
-  held.dispose();
-  await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
-  if (!isRemoved) return;
+  for (const { application, copies, held, known } of projects) {
+    for (const copy of copies) if (!isOutdated(copy, { known })) await copy.discard();
+    held.dispose();
+    await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+  }
   await io.err(
-    `warning: "${application}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"\n`,
+    formatLines(
+      removed.map(({ application }) =>
+        `warning: "${application}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"`
+      ),
+    ),
   );
 }
 
-async function change(verb: "stop" | "remove", { project, graceMs, api }: Writing): Promise<void> {
-  const request = { application: project.application.name, graceMs };
-  for await (const { event } of api.client(AppService)[verb](request, { timeoutMs: 0 })) {
-    if (event.case === "outcome" && event.value.problem !== "") throw new Error(event.value.problem);
-  }
-}
-
-async function report(
-  { destinations, released }: Departure,
-  { project, known, node, volumes, io }: Leaving,
-): Promise<void> {
-  const { name, services } = project.application;
+async function report({ destinations, released }: Departure, writing: Writing): Promise<void> {
+  const { application, known, inventory, compose, node, volumes, together, io } = writing;
   const written = new Set([
     ...destinations.map(({ volume }) => volume),
     ...Object.keys(known.folders?.outdated ?? {}),
   ]);
-  const all = new Set([
-    ...(known.folders?.origins ?? []).map(({ volume }) => volume),
-    ...volumes.map(({ name }) => name),
-  ]);
+  const owned = inventory.filter(({ isOwned, isOutdated }) => isOwned && !isOutdated);
+  const all = new Set([...owned, ...volumes].map(({ name }) => name));
   const outdated = [...written].filter((each) => !released.includes(each));
   await io.err(formatLines([
     ...Array.from(
       all.difference(written),
       (volume) => `warning: only the cluster has the data in ${volume}; "hypercore volume export" fetches it`,
-    ),
-    ...services.filter(({ isGlobal }) => isGlobal).map((each) =>
-      `warning: what the global service ${each.name} wrote on other nodes stays there; "hypercore volume list" shows its volumes`
     ),
     ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) => originalText(folder!)),
     ...outdated.length > 0
@@ -357,11 +272,13 @@ async function report(
         }`,
       ]
       : [],
+    ...compose?.needsName
+      ? [
+        `note: Docker has the data under the project name ${compose.config.name}. Give "-p ${compose.config.name}" to every ` +
+        `command of Compose, or add COMPOSE_PROJECT_NAME=${compose.config.name} to the file .env.`,
+      ]
+      : [],
   ]));
-  await io.out(
-    `${name} has left the cluster; start it with "${
-      DockerEngine.find(io) ? "docker compose up -d" : "hypercore up"
-    }"\n`,
-  );
-  if (released.length > 0) await io.err('first run "cd ." in each shell that is in its folders\n');
+  const command = startCommand(writing, { changesDirectory: released.length > 0 || together.length > 1 });
+  await io.out(formatLines([`${application} has left the cluster; start it with "${command}"`]));
 }

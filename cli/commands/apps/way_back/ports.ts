@@ -1,0 +1,166 @@
+/** Finds out whether Docker can publish the ports of projects. The functions throw an Error with a reason. */
+
+import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import {
+  canonicalAddress,
+  compete,
+  type HostPorts,
+  hostPortsOf,
+  hostPortsText,
+  isAnyAddress,
+  overlap,
+  tcpPort,
+} from "../../../../agent/spec/ports.ts";
+import { owningApplication } from "../../../../agent/spec/replica_name.ts";
+import { httpPortsOf } from "../../../../agent/spec/routing.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { runCommand } from "../../../../runtime/lib/command.ts";
+import { parseSocket } from "../../../../runtime/lib/listening_sockets.ts";
+import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { ComposeConfig } from "../docker/network_barrier.ts";
+import type { Leaving } from "./leaving.ts";
+
+/** Time in which the proxy closes the ports of a removed application, and the interval between two checks; milliseconds. */
+const [CLOSE_MS, POLL_MS] = [10_000, 200];
+/** Time for listing the sockets of this machine, milliseconds. */
+const LIST_MS = 30_000;
+const MAX_SOCKET_LIST_BYTES = 16 << 20;
+
+/** A host port that one container needs. Of a range, Docker takes any port that is free. */
+export interface WantedPort extends HostPorts {
+  /** `PROJECT/SERVICE`. */
+  service: string;
+}
+
+/** Ports that Docker cannot get, with the sentences that say why and what to do. */
+export interface TakenPort extends HostPorts {
+  problem: string;
+  /** Whether the HTTP proxy serves it, which opens ports 80 and 443 together. */
+  isHttp?: boolean;
+}
+
+/** Throws unless Docker can publish all ports of these projects once they have left the cluster. */
+export async function requirePorts(projects: readonly Leaving[]): Promise<void> {
+  const wanted = projects.flatMap(({ compose }) => compose ? wantedPorts(compose) : []);
+  if (wanted.length === 0) return;
+  const taken = [...await portsOfOthers(projects[0]), ...await listeningPorts({ withProxy: false })];
+  const addresses = Deno.networkInterfaces().map(({ address }) => canonicalAddress(address));
+  const problem = portProblem(wanted, { taken, addresses });
+  if (problem !== undefined) throw new Error(problem);
+}
+
+/** Waits until the proxy has closed the ports of removed applications. Prints a warning if a port stays in use. */
+export async function awaitFreePorts(projects: readonly Leaving[], signal: AbortSignal): Promise<void> {
+  const [{ io }] = projects;
+  const wanted = projects.flatMap(({ compose }) => compose ? wantedPorts(compose) : []);
+  for (let waitedMs = 0; wanted.length > 0; waitedMs += POLL_MS) {
+    const problem = portProblem(wanted, { taken: await listeningPorts({ withProxy: true }) });
+    if (problem === undefined) return;
+    if (waitedMs >= CLOSE_MS) return await io.err(formatLines([`warning: ${problem}`]));
+    await io.sleep(POLL_MS, signal);
+  }
+}
+
+/** Returns the host ports of the `started` services, once for each container. */
+export function wantedPorts(
+  { config, started }: { config: ComposeConfig; started: readonly string[] },
+): WantedPort[] {
+  return started.flatMap((key) => {
+    const { ports = [], network_mode: mode, scale, deploy } = config.services[key];
+    const published = mode === "host" ? [] : ports.filter(({ published }) => parseInt(`${published}`) > 0);
+    const ofContainer = published.map(({ published, host_ip: address, protocol }): WantedPort => {
+      const [first, last = first] = `${published}`.split("-").map(Number);
+      return {
+        service: `${config.name}/${key}`,
+        protocol: protocol === "udp" ? "udp" : "tcp",
+        hostAddress: address ? canonicalAddress(address) : undefined,
+        hostPort: first,
+        count: last - first + 1,
+      };
+    });
+    return Array.from({ length: scale ?? deploy?.replicas ?? 1 }, () => ofContainer).flat();
+  });
+}
+
+/** Returns why Docker cannot publish one of the ports; undefined if it can publish all. `addresses` are those of this machine. */
+export function portProblem(
+  wanted: readonly WantedPort[],
+  { taken, addresses }: { taken: readonly TakenPort[]; addresses?: readonly string[] },
+): string | undefined {
+  const held = [...taken];
+  // A fixed port has no alternative, so it must not go to a range.
+  for (const { service, ...range } of wanted.toSorted((a, b) => a.count - b.count)) {
+    const { hostAddress: address } = range;
+    const subject = `Docker cannot publish port ${hostPortsText(range)} for ${service}`;
+    const isLocal = address === undefined || isAnyAddress(address) || address.startsWith("127.");
+    if (!isLocal && addresses?.includes(address) === false) {
+      return `${subject}. This machine does not have that address. Change it in the Compose file`;
+    }
+    const holderOf = (port: HostPorts) => held.find((each) => collide(port, each));
+    const ports = Array.from(
+      { length: range.count },
+      (_, at) => ({ ...range, hostPort: range.hostPort + at, count: 1 }),
+    );
+    const free = ports.find((port) => holderOf(port) === undefined);
+    if (free === undefined) return `${subject}. ${holderOf(ports[0])!.problem}`;
+    const problem =
+      `Another container of ${service} needs that port too, and Docker gives a port to only one. Change the Compose file`;
+    held.push({ ...free, problem });
+  }
+}
+
+/** Docker listens on `0.0.0.0` only for IPv4, and on `::` only for IPv6. */
+function collide(wanted: HostPorts, taken: TakenPort): boolean {
+  const [own, other] = [wanted.hostAddress, taken.hostAddress];
+  if (own !== undefined && other !== undefined && own.includes(":") !== other.includes(":")) return false;
+  const [a, b] = [wanted, taken].map((port) =>
+    isAnyAddress(port.hostAddress ?? "::") ? { ...port, hostAddress: undefined } : port
+  );
+  return taken.isHttp ? compete(a, b) : overlap(a, b);
+}
+
+/** Returns the ports of the applications and workloads that stay in the cluster. Every node opens them, wherever they run. */
+async function portsOfOthers({ together, api }: Leaving): Promise<TakenPort[]> {
+  const { states } = await api.client(ClusterService).list({});
+  return states.flatMap(({ workloads }) => workloads).flatMap((workload) => {
+    const { id, sourceRequest: request } = workload;
+    const application = request && owningApplication(request);
+    if (request === undefined || hasEnded(workload) || together.includes(application ?? "")) return [];
+    const problem = application
+      ? `The application "${application}" keeps that port open on every node. Add "--with ${application}" to migrate both, or change the port in the Compose file`
+      : `The workload "${
+        request.name || id
+      }" keeps that port open on every node. Remove it, or change the port in the Compose file`;
+    const http = [...Object.keys(httpPortsOf(request)).map(Number), ...request.ownPorts];
+    return [
+      ...request.publish.map((port) => ({ ...hostPortsOf(port), problem })),
+      ...http.map((port) => ({
+        ...tcpPort(port),
+        problem,
+        isHttp: request.domains.length > 0 || !!request.routing,
+      })),
+    ];
+  });
+}
+
+/** Returns the ports on which programs of this machine listen. */
+async function listeningPorts({ withProxy }: { withProxy: boolean }): Promise<TakenPort[]> {
+  const { code, stdout, stderr } = await runCommand({
+    program: "ss",
+    args: ["-Hlntuep"],
+    timeoutMs: LIST_MS,
+    maxOutputBytes: MAX_SOCKET_LIST_BYTES,
+  });
+  if (code !== 0) throw new Error(`the ports of this machine cannot be listed: ${stderr.trim()}`);
+  const lines = stdout.split("\n").filter((line) => withProxy || !line.includes(` uid:${PROXY_USER} ino:`));
+  return lines.flatMap(parseSocket).map(({ protocol, address, port, program }) => ({
+    protocol,
+    hostAddress: address,
+    hostPort: port,
+    count: 1,
+    problem: `${program ? `The program ${program}` : "Another program"} listens on that port${
+      address ? ` at ${address}` : ""
+    }. Stop it, or change the port in the Compose file`,
+  }));
+}
