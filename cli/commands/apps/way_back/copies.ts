@@ -73,7 +73,7 @@ export async function finishCopies(copies: readonly PlainCopy[], { signal }: Cop
   await allDone(copies.filter(isLocal).map((copy) => copy.finish(signal)));
 }
 
-/** Copies the volumes of other nodes, once the application is removed: a plain volume is exported only if no workload has it. */
+/** Copies the volumes of other nodes. A plain volume is exported only if no workload has it. */
 export async function receiveCopies(copies: readonly PlainCopy[], copying: Copying): Promise<void> {
   for (const copy of copies.filter((each) => !isLocal(each))) {
     await announce(copy, copying.io);

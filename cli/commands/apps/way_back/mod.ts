@@ -9,6 +9,7 @@
 import { ConnectError } from "@connectrpc/connect";
 import type { PlainCopy } from "../../../../agent/node/root_access.ts";
 import { originalText } from "../../../../agent/spec/home/home_text.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
@@ -54,8 +55,15 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
   signal: AbortSignal;
 }
 
-/** A project whose data is being copied. `held` closes its copies. */
-type Writing = Plan & Run & { application: string; copies: PlainCopy[]; held: DisposableStack };
+/** A project whose data is being copied. */
+interface Writing extends Plan, Run {
+  application: string;
+  copies: PlainCopy[];
+  /** Closes the copies. */
+  held: DisposableStack;
+  /** Names of the volumes that its services mount. Those on other nodes can be copied only after the application is removed. */
+  used: Set<string>;
+}
 
 /** Runs `hypercore down --to-docker`. */
 export async function toDocker(
@@ -122,16 +130,28 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   using all = new DisposableStack();
   const projects = plans.map((plan): Writing => {
     const held = all.use(new DisposableStack());
-    return { ...run, ...plan, application: plan.project.application.name, copies: [], held };
+    return {
+      ...run,
+      ...plan,
+      application: plan.project.application.name,
+      copies: [],
+      held,
+      used: usedVolumes(plan.inventory),
+    };
   });
   const { departures } = journal.changes;
   await journal.begin(projects);
   try {
     for (const writing of projects) await prepare(writing);
     await requireRoom(projects.flatMap(({ copies }) => copies), run);
-    for (const writing of projects) await beginCopies(writing.copies, writing);
+    for (const writing of projects) {
+      await beginCopies(writing.copies, writing);
+      await receiveCopies(writing.copies.filter((copy) => !isUsed(copy, writing)), writing);
+    }
     await depart(projects, run);
-    for (const writing of projects) await receiveCopies(writing.copies, writing);
+    for (const writing of projects) {
+      await receiveCopies(writing.copies.filter((copy) => isUsed(copy, writing)), writing);
+    }
   } catch (error) {
     await undo(projects, run);
     throw error;
@@ -161,6 +181,14 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
     await io.err('first run "cd ." in each other shell that is in its folders\n');
   }
   await journal.end("succeeded");
+}
+
+function usedVolumes(inventory: Plan["inventory"]): Set<string> {
+  return new Set(inventory.filter(({ state }) => state === "used").map(({ name }) => name));
+}
+
+function isUsed({ destination }: PlainCopy, { used }: Writing): boolean {
+  return used.has(destination.volume);
 }
 
 /** Gives Docker the images, containers and volumes of a project, and opens its copies. */
@@ -216,6 +244,11 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
   }));
   await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
   for (const writing of projects) await requireOwnVolumes(writing);
+  for (const { application, used } of deployed) {
+    // A deployment or a job may have begun to use a volume that was copied as an unused one.
+    const { volumes } = await api.client(AppService).getInventory({ application }, { signal });
+    for (const name of usedVolumes(volumes)) used.add(name);
+  }
   signal.throwIfAborted();
   journal.changes.departures.push(...departures);
   await journal.save();

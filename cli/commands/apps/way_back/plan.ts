@@ -223,8 +223,11 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
   else await first.io.err(text);
 }
 
-function planLines({ project, state, covered, filled, volumes, node, together, io }: Plan): string[] {
+function planLines(
+  { project, state, inventory, covered, filled, volumes, node, together, io }: Plan,
+): string[] {
   const { name, services } = project.application;
+  const isUsed = (volume: string) => inventory.some((each) => each.name === volume && each.state === "used");
   const orphans = (state?.services ?? []).filter(({ name, replicas }) =>
     replicas > 0 && !services.some((each) => each.name === name)
   );
@@ -236,7 +239,7 @@ function planLines({ project, state, covered, filled, volumes, node, together, i
     ...filled.map(({ path, volume }) =>
       `! replaces ${path} by the files of ${volume}, and sets it aside with your edits`
     ),
-    ...volumes.filter((each) => each.node !== node).map((each) =>
+    ...volumes.filter((each) => each.node !== node && isUsed(each.name)).map((each) =>
       `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
     ),
     ...DockerEngine.find(io) === undefined

@@ -3,11 +3,12 @@
  * and throw an Error with a reason.
  */
 
-import { resolve } from "node:path";
+import { basename, relative, resolve } from "node:path";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { isOfService } from "../../../../runtime/volumes/generated_names.ts";
 import { findApplication } from "../../../client/names.ts";
+import { defaultFiles } from "../../../compose/model/default_files.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import type { ProjectOptions } from "../../../options/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
@@ -56,10 +57,11 @@ export async function selectProject(
     inventory.some(({ name }) => isOfService({ application, service }, name))
   );
   const active = asked.application.services.map(({ name }) => name);
-  const project = inactive.length === 0 ? asked : await readProject({ ...options, services: inactive }, io);
-  project.application.services = project.application.services.filter(({ name }) =>
-    active.includes(name) || inactive.includes(name)
-  );
+  const wanted = [...active, ...inactive];
+  const project = inactive.length === 0
+    ? asked
+    : await readProject({ ...options, activeServices: wanted, services: [] }, io);
+  project.application.services = project.application.services.filter(({ name }) => wanted.includes(name));
   const { node, nodeId } = known;
   const root = rootAccess({ ...command, project })!;
   const selected = { ...command, project, known, state, inventory, root, node, nodeId };
@@ -130,14 +132,16 @@ export function startCommand(
 }
 
 /** Throws if the deployment was made with `-f` or `--env-file`, and the command has neither. Docker would get another configuration. */
-async function requireSameFiles({ application }: Deployment["project"], command: Command): Promise<void> {
+async function requireSameFiles(
+  { application, folder }: Deployment["project"],
+  command: Command,
+): Promise<void> {
   const fileFlags = (flags: readonly string[]) =>
     flags.filter((_, at) => [flags[at], flags[at - 1]].some((each) => ["-f", "--env-file"].includes(each)));
   if (fileFlags(application.project!.arguments).length > 0) return;
   const deployed = fileFlags(await deployedArguments(application.name, command));
-  const read = application.project!.files.filter(({ service }) => service === "").map(({ path }) => path);
-  const isDefault = deployed.length === 2 && deployed[0] === "-f" && read[0] === deployed[1];
-  if (deployed.length === 0 || isDefault) return;
+  const byDefault = defaultFiles(folder).flatMap((path) => ["-f", relative(folder, resolve(folder, path))]);
+  if (deployed.length === 0 || deployed.join() === byDefault.join()) return;
   throw new Error(
     `it was deployed with "${
       deployed.join(" ")
@@ -157,7 +161,13 @@ async function selectInDocker(
   services: readonly string[],
 ): Promise<Pick<SelectedProject, "options" | "compose">> {
   const { options, io } = selected;
-  if (DockerEngine.find(io) === undefined) return { options };
+  if (DockerEngine.find(io) === undefined) {
+    // Once it is a plain directory, only its name leads to the application.
+    const { folder, application: { name } } = selected.project;
+    return {
+      options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },
+    };
+  }
   // The printed command must also work in a shell that lacks this variable.
   const { COMPOSE_PROJECT_NAME: _, ...environment } = io.environment();
   const unnamed = {
