@@ -48,6 +48,9 @@ Deno.test("projects migrate back to Docker with everything that they own", async
     "--label=com.docker.compose.volume=rows",
     "my_blog_rows",
   );
+  // On a single node, only backups make the project a managed directory.
+  await Deno.mkdir(`${agent.dir}/offsite`);
+  await agent.ok("offsite", "set", `${agent.dir}/offsite`);
   await gate.compose("up", "--detach");
   await blog.compose("--profile=*", "up", "--detach");
   await run("hypercore --profile '*' up --from-docker --with gate --yes --backup every=1h", {
