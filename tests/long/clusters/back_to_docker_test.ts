@@ -33,7 +33,7 @@ Deno.test("projects migrate back to Docker with everything that they own", async
   const gate = await create("gate", { "compose.yaml": GATE });
   const renamed = `${agent.dir}/renamed`;
   const run = async (script: string, { code = 0, dir = renamed } = {}) => {
-    const outcome = await blog.terminal(`cd ${dir} && { ${script}; } </dev/null`);
+    const outcome = await gate.terminal(`cd ${dir} && { ${script}; } </dev/null`);
     assert.equal(outcome.code, code, outcome.out + outcome.err);
     return (outcome.out + outcome.err).replaceAll("\r", "");
   };

@@ -29,6 +29,7 @@ interface ComposeService {
   container_name?: string;
   profiles?: string[];
   network_mode?: string;
+  networks?: Record<string, unknown>;
   /** `published` is a port or a range such as `8000-8009`. */
   ports?: { published?: string | number; host_ip?: string; protocol?: string }[];
   scale?: number;

@@ -22,6 +22,7 @@ import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { Journal } from "../journal/changes.ts";
+import { mountsOfOthers } from "../mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
 
 /** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */
@@ -51,13 +52,13 @@ export async function volumeDestinations(
   if (names.length === 0 && !projectOf(before, leaving)?.containers.length) return [];
   const idMaps = names.length > 0 ? idMapsOfEngine(info, io) : undefined;
   await io.err("creating Docker's containers and volumes\n");
-  for (
-    const name of names.filter((name) =>
-      services.some(({ externalVolumes }) => externalVolumes.includes(name))
-    )
-  ) {
-    await engine.change(["volume", "create", name]);
-  }
+  const external = [
+    ...names.filter((name) => services.some(({ externalVolumes }) => externalVolumes.includes(name))),
+    // The owner of a shared volume may come later in this run, because it needs a network of this project.
+    ...mountsOfOthers(leaving).filter(({ shared }) => leaving.together.includes(shared.application))
+      .map(({ mount }) => mount.source),
+  ];
+  for (const name of external) await engine.change(["volume", "create", name]);
   const keys = Object.keys(leaving.compose?.config.services ?? {})
     .filter((key) => services.some(({ name }) => name === serviceNameOf(key)));
   const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES, "--", ...keys];

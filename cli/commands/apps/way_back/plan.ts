@@ -11,6 +11,7 @@ import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_
 import { formatLines } from "../../../output/mod.ts";
 import { hasBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
+import { LABEL } from "../docker/network_barrier.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
 import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
 import { ask, insist } from "../question.ts";
@@ -32,7 +33,7 @@ export interface Plan extends Leaving {
 export async function planProjects(selected: readonly SelectedProject[]): Promise<Plan[]> {
   const together = selected.map(({ project }) => project.application.name);
   const plans: Plan[] = [];
-  for (const each of inCreationOrder(selected)) {
+  for (const each of inStartOrder(selected)) {
     const taken = plans.flatMap(({ volumes }) => volumes).map(({ name }) => name);
     const plan = await planProject({ ...each, together }, taken).catch((cause) => {
       if (each === selected[0] || cause.constructor !== Error) throw cause;
@@ -43,6 +44,7 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
     });
     plans.push(plan);
   }
+  await requireNetworks(plans);
   await requirePorts(plans);
   await confirmCuts(plans[0]);
   await confirm(plans);
@@ -70,22 +72,50 @@ export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   }
 }
 
-/** Orders projects so that each follows those that create its external networks and volumes. */
-function inCreationOrder(projects: readonly SelectedProject[]): SelectedProject[] {
-  const resourcesOf = ({ compose }: SelectedProject) =>
-    [compose?.config.networks, compose?.config.volumes].flatMap((all) => Object.values(all ?? {}));
-  const needs = (user: SelectedProject, owner: SelectedProject) =>
-    mountsOfOthers(user).some(({ shared }) => shared.application === owner.project.application.name) ||
-    resourcesOf(user).some(({ name, external }) =>
-      external && resourcesOf(owner).some((each) => each.name === name && !each.external)
+/**
+ * Orders projects so that each follows those that create its external networks, and if possible those whose volumes it mounts. A project
+ * cannot start without its networks, but all volumes exist by then.
+ */
+function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
+  const joins = (user: SelectedProject, owner: SelectedProject) =>
+    networksOf(user, { isExternal: true }).some((name) =>
+      networksOf(owner, { isExternal: false }).includes(name)
     );
+  const mounts = (user: SelectedProject, owner: SelectedProject) =>
+    mountsOfOthers(user).some(({ shared }) => shared.application === owner.project.application.name);
   const left = [...projects];
   const ordered: SelectedProject[] = [];
   while (left.length > 0) {
-    const free = left.findIndex((each) => !left.some((other) => other !== each && needs(each, other)));
-    ordered.push(...left.splice(Math.max(free, 0), 1));
+    const isFree = (needs: typeof joins) => (project: SelectedProject) =>
+      !left.some((other) => other !== project && needs(project, other));
+    const possible = left.filter(isFree(joins));
+    const next = possible.find(isFree(mounts)) ?? possible[0] ?? left[0];
+    ordered.push(...left.splice(left.indexOf(next), 1));
   }
   return ordered;
+}
+
+/** Returns the names of the networks that the services join which are to run in Docker. */
+function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: boolean }): string[] {
+  const keys = compose?.started.flatMap((key) => Object.keys(compose.config.services[key].networks ?? {})) ??
+    [];
+  return keys.flatMap((key) => compose!.config.networks?.[key] ?? [])
+    .filter(({ external = false }) => external === isExternal).map(({ name }) => name);
+}
+
+/** Throws if an external network is only a placeholder of an application that stays. Compose would create the containers, but not start them. */
+async function requireNetworks(plans: readonly Plan[]): Promise<void> {
+  const [{ together, io }] = plans;
+  const engine = DockerEngine.find(io);
+  const needed = plans.flatMap((plan) => networksOf(plan, { isExternal: true }));
+  if (engine === undefined || needed.length === 0) return;
+  for (const owner of (await engine.labelValues(LABEL)).filter((name) => !together.includes(name))) {
+    const blocked = (await engine.networks(`${LABEL}=${owner}`)).find((name) => needed.includes(name));
+    if (blocked === undefined) continue;
+    throw new Error(
+      `Docker cannot use the network ${blocked} while "${owner}" is in the cluster. Add "--with ${owner}" to migrate both`,
+    );
+  }
 }
 
 /** `taken` are the names of the volumes that earlier projects of the same run take. */
