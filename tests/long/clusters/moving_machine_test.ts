@@ -241,6 +241,11 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     assert.match((await proxy.hypercore(BACK)).err, /"hypercore stop proxy", and this command for my-blog/);
     assert.match((await blog.hypercore(BACK)).err, /first run "hypercore stop (proxy|stats)"/);
     for (const name of ["proxy", "stats"]) await agent.ok("stop", name);
+    assert.match(
+      (await blog.hypercore(BACK)).err,
+      /no longer reach "my-blog" on the network "edge"[^]*--with gate/,
+    );
+    await agent.ok("stop", "gate");
     await succeeds(blog, ...BACK);
     await blog.compose("up", "--detach");
     await blog.compose("exec", "cron", "sh", "-c", "printf 4 | tee -a /rows/n /certs/n");
