@@ -9,12 +9,13 @@ import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { grantConsent } from "../consent/mod.ts";
 import { hasBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { LABEL } from "../docker/network_barrier.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
 import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
-import { ask, insist } from "../question.ts";
+import { insist } from "../question.ts";
 import { requireStopped } from "./docker_project.ts";
 import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
 import { planImages, type ReturnedImage } from "./images.ts";
@@ -249,8 +250,8 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
   const [first] = plans;
   const { members } = await first.api.client(ClusterAdminService).members({});
   const text = formatLines([...plans.flatMap(planLines), ...strayEntries(members, first)]);
-  if (/^!/m.test(text) && !first.options.yes) await ask([{ text, needsConsent: true, isOnce: true }], first);
-  else await first.io.err(text);
+  const paragraphs = [{ text, needsConsent: /^!/m.test(text), isOnce: true }];
+  if (!await grantConsent([], { ...first, paragraphs })) await first.io.err(text);
 }
 
 function planLines(
