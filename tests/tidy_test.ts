@@ -21,6 +21,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/firewall/mod.ts",
     "runtime/network/floating/networks.ts",
     "runtime/network/interface_names.ts",
+    "runtime/network/probe/listening_sockets.ts",
     "runtime/traces.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",

@@ -2,7 +2,7 @@ import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ipv4Number } from "../lib/ipv4.ts";
-import { type ListeningSocket, parseSocket } from "../lib/listening_sockets.ts";
+import { type ListeningSocket, parseSocket } from "./probe/listening_sockets.ts";
 import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";

@@ -8,7 +8,7 @@ import { isIP, isIPv4, isIPv6 } from "node:net";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
-import type { ListeningSocket } from "../../../runtime/lib/listening_sockets.ts";
+import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
 import type { ForwardedPort, Ipv6Port, PortForwarding } from "../../../runtime/network/published_ports.ts";
 import type { PortTable, Publisher, ServedPort } from "../../cluster/state/route_set.ts";
 import type { AgentConfig } from "../../config.ts";

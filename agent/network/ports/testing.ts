@@ -1,4 +1,4 @@
-import type { ListeningSocket } from "../../../runtime/lib/listening_sockets.ts";
+import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
 import type { Ipv6Port, PortRules } from "../../../runtime/network/published_ports.ts";
 import type { PortSettings } from "../../spec/agent_ports.ts";
 

@@ -91,7 +91,7 @@ export async function volumeDestinations(
     if (found.has(path)) {
       throw new Error(
         `Docker's volume ${source.Name} cannot take both ${found.get(path)!.volume} and ${volume}. ` +
-          'Delete the one that you do not need with "hypercore volume remove"',
+          'Run "hypercore volume remove" for the one that you do not need, which deletes its data',
       );
     }
     found.set(path, { path, volume, isPrivate: true, idMaps });

@@ -15,7 +15,7 @@ import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { httpPortsOf } from "../../../../agent/spec/routing.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { runCommand } from "../../../../runtime/lib/command.ts";
-import { parseSocket } from "../../../../runtime/lib/listening_sockets.ts";
+import { parseSocket } from "../../../../runtime/network/probe/listening_sockets.ts";
 import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { ComposeConfig } from "../docker/network_barrier.ts";
