@@ -366,13 +366,22 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async setAside(name: string): Promise<string> {
     const { copies, copies: { mirrors, reserved } } = this;
     const renamed = await this.#renamedCopy(name);
-    if (renamed !== undefined) {
+    if (renamed !== undefined && await this.store.get(name) === undefined) {
       await this.#freeName(name, () => Promise.reject(refusal(name, "it has data again; try again")));
       return renamed;
     }
     await copies.require(name);
-    // Only a mount shows that no mirror has newer data.
-    await mirrors?.open(name);
+    try {
+      // Only a mount shows that no mirror has newer data.
+      await mirrors?.open(name);
+    } catch (error) {
+      // The primary of a mirrored volume creates its directory again, without the image that was renamed.
+      if (renamed === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") {
+        throw error;
+      }
+      await this.remove(name);
+      return renamed;
+    }
     if (reserved.has(name)) throw refusal(name, reserved.get(name)!);
     if (this.#options.users().some(({ volumes }) => volumes.includes(name))) {
       throw refusal(name, "a workload has it");
@@ -392,12 +401,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return keptAs;
   }
 
-  /** Returns the new name of a volume's data if the agent died in {@linkcode setAside} after the rename, and the old name is still taken. */
+  /** Returns the name under which a volume's data was set aside. If the volume has no data, the agent has died in {@linkcode setAside}. */
   async #renamedCopy(name: string): Promise<string | undefined> {
     const { store, nodeId } = this.#options;
     const { records } = this.copies.cluster.registers;
     const own = records.holders(name).find((holder) => holder.nodeId === nodeId);
-    if (own === undefined || await store.get(name) !== undefined) return undefined;
+    if (own === undefined) return undefined;
     const { createdAtMs } = records.get(own.id)!;
     return (await store.list())
       .findLast((each) => setAsideFrom(each.name) === name && each.createdAtMs === createdAtMs)?.name;

@@ -102,7 +102,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   });
 
   await t.step("a second migration copies nothing, and a later deployment keeps the host name", async () => {
-    await inDb("echo ours >/data/ours");
+    await inDb("printf ours >/data/ours");
     const again = await shop.hypercore(["up", "--from-docker", "--yes"]);
     assert.equal(again.code, 0, again.err);
     assert.match(again.err, /is migrated already/);
