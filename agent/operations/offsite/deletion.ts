@@ -72,11 +72,12 @@ function isDeletedVolume(
   return volumeIds.includes(id) || (isNamedAfter(application, name) && !isKept);
 }
 
-function isDeletedRecord(record: SavedRecord, { application, keptSecrets }: Deletion): boolean {
+function isDeletedRecord(record: SavedRecord, { application, keptSecrets, keptVolumes }: Deletion): boolean {
   const secret = secretNameOf(record.key);
   if (secret !== undefined) return isNamedAfter(application, secret) && !keptSecrets.includes(secret);
   if (record.key.startsWith("schedule/")) {
-    return isScheduleOf(application, fromBinary(ScheduleRecordSchema, record.value).request!);
+    const { request } = fromBinary(ScheduleRecordSchema, record.value);
+    return isScheduleOf(request!, { application, externalVolumes: keptVolumes });
   }
   return isRecordOf(application, record);
 }

@@ -15,7 +15,7 @@ import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { checkAppName, refusal } from "../../scheduling/apps/check_application.ts";
-import { isScheduledRunOf } from "../../scheduling/apps/inventory/other_users.ts";
+import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
@@ -101,8 +101,10 @@ export class Purge {
     for (const { id } of schedules.filter(({ id }) => scheduleIds.includes(id))) {
       await this.#options.schedules.remove(id);
     }
-    for (const { workload: { id, sourceRequest } } of core.list()) {
-      if (sourceRequest === undefined || !isScheduledRunOf(application, sourceRequest)) continue;
+    const externalVolumes = apps.store.folders(application).claims?.externalVolumes ?? [];
+    // An interrupted purge may have deleted the schedule of a job already.
+    for (const { workload: { id, sourceRequest: request } } of core.list()) {
+      if (!request?.job?.scheduleId || !isScheduleOf(request, { application, externalVolumes })) continue;
       await this.#attempt(() => apps.calls.stopReplica(id, { by }));
     }
   }

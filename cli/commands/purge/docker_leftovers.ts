@@ -9,6 +9,7 @@ import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { isBlocked, liftBarrier } from "../apps/docker/barrier.ts";
+import { isAnonymous } from "../apps/docker/choices.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../apps/docker/engine.ts";
 import { isOfApplication, labelOf, nameOf } from "../apps/docker/project.ts";
 import { normalizedName } from "../../compose/model/project_files.ts";
@@ -54,7 +55,8 @@ export async function findDockerLeftovers(
   }
   const isOfProject = (volume: DockerVolume) =>
     normalizedName(labelOf(volume, "project") ?? "") === application ||
-    migration?.copiedVolumes.includes(volume.Name);
+    migration?.copiedVolumes.includes(volume.Name) ||
+    (isAnonymous(volume) && containers.some(({ Mounts }) => Mounts.some(({ Name }) => Name === volume.Name)));
   for (const volume of state.volumes.filter(isOfProject)) {
     const reason = projectReason ??
       await reasonToKeep(volume, { migration: migration!, deleted, all: state.containers });

@@ -35,6 +35,15 @@ class Migrated {
 const CASES: [name: string, change: (docker: Migrated) => unknown, deleted: string[]][] = [
   ["deletes the blocked containers and their volumes", () => {}, ["shop-db-1", "shop_data"]],
   ["deletes a copied volume whose container was pruned", (docker) => docker.containers.pop(), ["shop_data"]],
+  [
+    "deletes an anonymous volume of a blocked container",
+    (docker) => {
+      const anonymous = dockerVolume("1", { Mountpoint: docker.directory });
+      docker.volumes.push(anonymous);
+      docker.containers[0].Mounts.push(...dockerContainer("shop-db-1", { "/cache": anonymous }).Mounts);
+    },
+    ["shop-db-1", "shop_data", "1".repeat(64)],
+  ],
   ["keeps a project that was never migrated", (docker) => docker.migration = undefined, []],
   ["keeps a project that was migrated back", (docker) => docker.migration!.isMigratedBack = true, []],
   ["keeps a project whose block was lifted", (docker) => docker.hasBarrier = false, []],

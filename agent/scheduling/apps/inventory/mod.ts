@@ -62,8 +62,9 @@ export class AppInventory {
   /** Returns the whole inventory. It reads the current revisions of all applications, to find the other users of volumes and secrets. */
   of(application: string): Inventory {
     const { store, secrets, backupRecords, volumeRecords, nodeId, nodeName } = this.#options;
+    const { externalVolumes } = claimsOf(application, this.#options);
     const schedules = this.#options.schedules.list().filter(({ request }) =>
-      isScheduleOf(application, request)
+      isScheduleOf(request, { application, externalVolumes })
     );
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
@@ -280,10 +281,7 @@ function withUsers(
   },
 ): InventoryVolume[] {
   return volumes.map((volume) => {
-    // Others can restore a deleted volume that they have used. The users of somebody else's new volume share only its name.
-    const isNameReused = volume.state === "deleted" && !isNamedAfter(application, volume.name) &&
-      volumes.some(({ name, state, isOwned }) => name === volume.name && state !== "deleted" && !isOwned);
-    if (isNameReused) return volume;
+    // A deleted volume has users too: they can restore its backups.
     const directories = managedDirectories.filter((each) =>
       each.volume === volume.name && !each.isOnFormerHome
     );

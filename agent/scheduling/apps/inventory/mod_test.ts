@@ -183,6 +183,28 @@ Deno.test("a schedule belongs to the only application whose data it uses", () =>
   assert.deepEqual(records.lines("shop"), ["shop_db, unused", 'shop_files, unused, schedule "archive"']);
 });
 
+Deno.test("a schedule that uses an external volume does not belong to the application", () => {
+  const records = new Records();
+  records.addVolumes("shop_media");
+  records.up("shop", mounting("shop_media"), ["shop_media"]);
+  records.down("shop");
+  records.schedules.push({ name: "thumbnails", ...mounting("shop_media") });
+
+  assert.deepEqual(records.inventory.of("shop").schedules, []);
+});
+
+Deno.test("the backups of a shared volume stay after its other user has created it again", () => {
+  const records = new Records();
+  records.addVolumes("pgdata");
+  records.up("shop", mounting("pgdata"));
+  records.down("shop");
+  records.deleteVolume("pgdata", { hasBackups: true });
+  records.addVolumes("pgdata");
+  records.up("wiki", mounting("pgdata"));
+
+  assert.equal(records.lines("shop")[0], 'pgdata, deleted, application "wiki"');
+});
+
 Deno.test("set-aside data and the backups of a deleted volume stay with the other users of that volume", () => {
   const records = new Records();
   records.addVolumes(

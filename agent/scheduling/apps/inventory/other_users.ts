@@ -51,7 +51,13 @@ export class OtherUsers {
         owner: name,
       }))
     );
-    const recorded = [...store.allFolders()].map(([name, folders]) => recordedUse(name, folders));
+    const records = store.allFolders();
+    const recorded = [...records].map(([name, folders]) => recordedUse(name, folders));
+    const ownerOfSchedule = (request: VmSpawnRequest) => {
+      const application = ownerByName(namesUsedBy(request).at(0) ?? "");
+      const externalVolumes = records.get(application)?.claims?.externalVolumes ?? [];
+      return isScheduleOf(request, { application, externalVolumes }) ? application : undefined;
+    };
     const workloads = core.list().flatMap(({ nodeName, workload: { id, sourceRequest: request } }) => {
       if (request === undefined) return [];
       const application = owningApplication(request);
@@ -97,20 +103,21 @@ export class OtherUsers {
   }
 }
 
-/** Reports whether a schedule belongs to an application: it uses volumes, networks or secrets, and all of them are named after that application. */
-export function isScheduleOf(application: string, request: VmSpawnRequest): boolean {
-  const used = [...requestedVolumes(request), ...request.networks, ...requestedSecrets(request)];
-  return used.length > 0 && used.every((name) => isNamedAfter(application, name));
+/**
+ * Reports whether a schedule, or a job that it has started, belongs to an application: it uses volumes, networks or secrets, all of them
+ * are named after the application, and none is an external volume.
+ */
+export function isScheduleOf(
+  request: VmSpawnRequest,
+  { application, externalVolumes }: { application: string; externalVolumes: readonly string[] },
+): boolean {
+  const used = namesUsedBy(request);
+  return used.length > 0 &&
+    used.every((name) => isNamedAfter(application, name) && !externalVolumes.includes(name));
 }
 
-/** Reports whether a workload was started by a schedule of an application. The schedule need not exist any more. */
-export function isScheduledRunOf(application: string, request: VmSpawnRequest): boolean {
-  return Boolean(request.job?.scheduleId) && isScheduleOf(application, request);
-}
-
-function ownerOfSchedule(request: VmSpawnRequest): string | undefined {
-  const [first = ""] = [...requestedVolumes(request), ...request.networks, ...requestedSecrets(request)];
-  return isScheduleOf(ownerByName(first), request) ? ownerByName(first) : undefined;
+function namesUsedBy(request: VmSpawnRequest): string[] {
+  return [...requestedVolumes(request), ...request.networks, ...requestedSecrets(request)];
 }
 
 function usersOf(uses: readonly Use[], except: string): string[] {
