@@ -9,7 +9,7 @@ export type Advice =
 
 /** A quoted text with the node on which to run it, or a flag outside of quotes. */
 const PART = /"(?<quoted>[^"]*)"(?: as root on (?<node>n\d))?|(?<=[ (])(?<flag>--[a-z-]+(?: \S+=\w+)?)/g;
-const COMMAND = /^(hypercore|docker compose) /;
+const COMMAND = /^(hypercore|docker compose|tar) /;
 const IMAGE = /[wW]rite "?\S*ledger:([12])"? in/;
 const REPEAT = /again|[wW]ait|[rR]epeat/;
 /** Advice that gives up data, only shows something, or has a placeholder. */

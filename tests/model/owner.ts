@@ -338,9 +338,12 @@ export class Owner {
     }
   }
 
-  /** Docker has the current data only while it is in charge. */
+  /** Docker has the current data while it is in charge, and afterwards only in a volume that was never migrated. */
   #keepsData(advice: Advice): boolean {
     const text = advice.kind === "flag" ? advice.flag : advice.kind === "command" ? advice.line : "";
+    const imported = /volume import \w+_(\w+)/.exec(text)?.[1];
+    if (imported !== undefined) return this.model.data[imported === "mail" ? "mail" : "db"] !== undefined;
+    if (text.includes("volume remove") && this.model.place !== "docker") return false;
     return !text.includes(this.model.place === "docker" ? "--no-from-docker" : "--from-docker");
   }
 

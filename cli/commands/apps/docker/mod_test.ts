@@ -6,7 +6,7 @@ import { DockerEngine } from "./engine.ts";
 const COMPOSE = 'services: {db: {image: db, volumes: ["data:/data"]}}\nvolumes: {data: }';
 
 /** A project `my_shop`, an agent that accepts everything, and a `docker` whose engine fails with `problem`. */
-async function setUp(problem: string, compose = COMPOSE, present: string[] = []) {
+async function setUp(problem: string, compose = COMPOSE, present: string[] = [], deployed: object[] = []) {
   const stack = new AsyncDisposableStack(), dir = await Deno.makeTempDir();
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   await Deno.mkdir(`${dir}/my_shop`);
@@ -18,6 +18,7 @@ async function setUp(problem: string, compose = COMPOSE, present: string[] = [])
     await serveFakeApi({
       volumes: { list: () => ({ volumes: present.map((name) => ({ name, node: "n1" })) }) },
       apps: {
+        list: () => ({ applications: deployed }),
         async *deploy() {
           yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
         },
@@ -55,6 +56,24 @@ Deno.test("a deployment that has only some of Docker's volumes does not start", 
   const { code, err } = await shop.up("--yes");
   assert.match(err, /the cluster lacks my-shop_b; after "hypercore volume remove" for my-shop_a,/);
   assert.equal(code, 2);
+});
+
+Deno.test("a service that is added later does not start without its volume in Docker", async () => {
+  const compose =
+    'services: {db: {image: db, volumes: ["a:/a"]}, mail: {image: mail, volumes: ["b:/b"], profiles: [mail]}}\nvolumes: {a: {}, b: {}}';
+  const present = ["my-shop_a"];
+  const deployed = { name: "my-shop", status: "running", services: [{ name: "db" }] };
+  await using shop = await setUp("Cannot connect to the Docker daemon", compose, present, [deployed]);
+  for (const name of ["a", "b"]) await Deno.mkdir(`${shop.dir}/volumes/my_shop_${name}`, { recursive: true });
+  assert.equal((await shop.up("--yes")).code, 0);
+  const { code, err } = await shop.up("--yes", "--profile", "mail");
+  assert.match(
+    err,
+    /data for my-shop_b, .*my_shop_b\/_data'? -c \. \| hypercore volume import my-shop_b".*--no-from-docker/,
+  );
+  assert.equal(code, 2);
+  present.push("my-shop_b");
+  assert.equal((await shop.up("--yes", "--profile", "mail")).code, 0);
 });
 
 Deno.test("an error of Docker does not count as a Docker without data", async () => {

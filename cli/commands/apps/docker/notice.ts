@@ -1,6 +1,7 @@
-/** Keeps the first deployment of a project from starting empty while Docker has its data. */
+/** Keeps a project, or a service that is added to it, from starting empty while Docker has its data. */
 
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { shellWord } from "../../../../runtime/lib/text.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
@@ -10,7 +11,7 @@ import { incompleteCopies, isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 import { dataRoot, type DockerEngine, isEngineStopped } from "./engine.ts";
 import { volumeCopies } from "./choices.ts";
-import { presentVolumes } from "./present.ts";
+import { mountedVolumes, presentVolumes } from "./present.ts";
 import { type DockerProject, projectsIn, projectsNamed, projectsOf, writtenPaths } from "./project.ts";
 
 /** Data of a project that is in Docker. */
@@ -21,8 +22,8 @@ interface Finding {
   command: string;
   /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
   startedAtMs?: number;
-  /** Names that Docker's volumes would have in the cluster. */
-  copies: string[];
+  /** Docker's volumes: the name that each would have in the cluster, and the directory with its files. */
+  copies: { volume: string; path: string }[];
 }
 
 /**
@@ -35,7 +36,12 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   // A client that dies during the rollout cannot undo its move.
   const isFailedMove = state?.status === "failed" &&
     deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
-  if (state !== undefined && !isFailedMove) return;
+  const isDeployed = state !== undefined && !isFailedMove;
+  // A migration leaves the volumes of inactive profiles in Docker.
+  const added = mountedVolumes(application).names.filter((name) =>
+    name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
+  );
+  if (isDeployed && added.length === 0) return;
   // The agent refuses it then.
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
@@ -49,7 +55,10 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
       copies: [],
     };
   });
-  const finding = found && await comparedWithCluster(found, deployment);
+  if (found === undefined) return;
+  const finding = isDeployed
+    ? await leftInDocker(found.copies.filter(({ volume }) => added.includes(volume)), deployment)
+    : await comparedWithCluster(found, deployment);
   if (finding === undefined) return;
   if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
   const text = printable(finding.text, Infinity);
@@ -90,7 +99,10 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   return project && {
     text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
     command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
-    copies: volumeCopies({ application, project, docker }).map(({ volume }) => volume),
+    copies: volumeCopies({ application, project, docker }).map(({ volume, source }) => ({
+      volume,
+      path: source.Mountpoint,
+    })),
     startedAtMs: Math.max(0, ...project.containers.map(({ State }) => Date.parse(State.StartedAt))),
   };
 }
@@ -116,8 +128,11 @@ async function searchDisk(
       text: `Docker does not answer, and has data of this project, in ${
         found.sort().map((name) => `the volume ${name}`).join(" and ")
       }`,
-      copies: keys.filter((key) => found.some((name) => name.endsWith(key))).map((key) =>
-        application.name + key
+      copies: keys.flatMap((key) =>
+        found.filter((name) => name.endsWith(key)).slice(0, 1).map((name) => ({
+          volume: application.name + key,
+          path: `${dataRoot(io)}/volumes/${name}/_data`,
+        }))
       ),
       command: 'once Docker runs, "hypercore up --from-docker"',
     };
@@ -138,15 +153,43 @@ async function comparedWithCluster(found: Finding, deployment: Deployment): Prom
   const volumes = present.filter(({ name }) => !external.includes(name) && !isIncomplete(name, deployment));
   if (volumes.length === 0) return found;
   const isNewer = volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs);
-  const missing = copies.filter((copy) => !present.some(({ name }) => name === copy));
+  const missing = copies.filter(({ volume }) => !present.some(({ name }) => name === volume));
   if (isNewer && missing.length === 0) return undefined;
   return {
     ...found,
     text: isNewer
-      ? `${found.text}, and the cluster lacks ${missing.join(", ")}`
+      ? `${found.text}, and the cluster lacks ${missing.map(({ volume }) => volume).join(", ")}`
       : "Docker has started this project again, and its data may be newer than the volumes here",
     command: `after "hypercore volume remove" for ${
       volumes.map(({ name }) => name).join(", ")
-    }, which deletes the data here, ${command}`,
+    }, which deletes the data here, ${command}${
+      isNewer ? ` or, without deleting anything, ${importCommand(missing)}` : ""
+    }`,
   };
+}
+
+/** Returns a finding for those of Docker's volumes that the cluster would create empty for a deployed application. */
+async function leftInDocker(
+  copies: Finding["copies"],
+  { project, api }: Deployment,
+): Promise<Finding | undefined> {
+  if (copies.length === 0) return undefined;
+  const present = await presentVolumes(project.application, api).catch(
+    api.failure("Cannot list the volumes"),
+  );
+  const missing = copies.filter(({ volume }) => !present.some(({ name }) => name === volume));
+  if (missing.length === 0) return undefined;
+  const names = missing.map(({ volume }) => volume).join(", ");
+  return {
+    text: `Docker has data for ${names}, which would start empty here`,
+    command: importCommand(missing),
+    copies: missing,
+  };
+}
+
+function importCommand(copies: Finding["copies"]): string {
+  const commands = copies.map(({ volume, path }) =>
+    `tar --numeric-owner -C ${shellWord(path)} -c . | hypercore volume import ${volume}`
+  );
+  return `"${commands.join("; ")}"`;
 }
