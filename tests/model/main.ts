@@ -23,7 +23,13 @@ const given = positionals.map((text) => /^\d+$/.test(text) ? ofSeed(Number(text)
 const signal = stopSignal();
 let played = 0;
 
-Deno.exit(await main());
+// `stopSignal` hides uncaught errors.
+Deno.exit(
+  await main().catch((error) => {
+    console.error(signal.aborted ? "stopped by" : "the test itself has failed:", error);
+    return 1;
+  }),
+);
 
 /** Returns the exit code. */
 async function main(): Promise<number> {
