@@ -81,6 +81,7 @@ const ACTIONS: Readonly<Record<string, string>> = {
   "CopyService.Prepare": "synchronize the volumes",
   "CopyService.Probe": "check the space for a copy",
   "CopyService.Release": "unmount the volumes",
+  "JointService.Recreate": "restore the deleted volume",
   "JointService.TakePart": "back up or restore volumes",
   "MirrorService.Set": "change the volume",
   "RepositoryService.Mirror": "store a copy of the backups",

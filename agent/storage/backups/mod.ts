@@ -4,6 +4,7 @@
  * This node also stores the repositories of others (repository_store.ts). integrity/ reads them back and repairs them.
  */
 
+import { Code, ConnectError } from "@connectrpc/connect";
 import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/disk_level.ts";
 import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
@@ -196,8 +197,20 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     inPlace,
     async recreate(request, { nodeId: to, signal }) {
       if (to === nodeId) return await recreateHere(request, signal);
-      return (await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT }))
-        .problems;
+      try {
+        return (await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT }))
+          .problems;
+      } catch (cause) {
+        if (!(cause instanceof RuntimeError) || ConnectError.from(cause.cause).code !== Code.Unimplemented) {
+          throw cause;
+        }
+        const reason = `node "${
+          view.node(to).name
+        }" runs a version that cannot create a deleted volume again; upgrade that node first`;
+        throw new RuntimeError("precondition", `Cannot restore volume "${request.name}": ${reason}`, {
+          cause,
+        });
+      }
     },
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {

@@ -2,6 +2,8 @@ import type { RecreateVolumeRequest } from "../../../proto/gen/hypercore/v1/join
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { PLAIN, wantsImage } from "../volumes/core/mirroring.ts";
+import type { Mirroring } from "../volumes/core/register.ts";
+import type { RecoveredVolume } from "../volumes/restores.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
@@ -32,16 +34,28 @@ export async function recreateVolume(
   const backup =
     await (isOffsite ? offsite.openBackup({ id, name }, choice) : restorer.open({ id, name }, choice));
   const known = registers.records.get(id);
-  if (known !== undefined) {
+  // The application may have got more copies after this volume was deleted, and the next deployment learns that from its volumes.
+  const wantedOf = (settings?: { wanted: number }) => settings?.wanted ?? 1;
+  const own = known === undefined ? backup.mirroring : known.mirroring;
+  const latest = registers.records.registers(name).sort((a, b) => a.createdAtMs - b.createdAtMs).at(-1)
+    ?.mirroring;
+  const settings = wantedOf(latest) > wantedOf(own) ? latest : own;
+  if (known !== undefined && settings === own) {
     // With its id, the volume keeps its backups and its mirror settings.
     await volumes.restores.revive({ ...backup, register: (await registers.read(known)).value });
   } else {
-    // The cluster forgets a deleted volume that has only offsite backups.
-    const mirroring = backup.mirroring && { ...PLAIN, ...backup.mirroring };
+    // A new id is also needed if the cluster has forgotten the volume, because it has only offsite backups.
+    const mirroring = settings && withoutCopies(settings);
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
   return [
     ...await volumes.restores.awaitReadable([name], signal),
     ...await volumes.copies.mirrors?.awaitCopies([name], signal) ?? [],
   ];
+}
+
+/** Returns the mirror state of a new volume with these settings. */
+function withoutCopies(settings: NonNullable<RecoveredVolume["mirroring"]>): Mirroring {
+  const { wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes } = settings;
+  return { ...PLAIN, wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes };
 }

@@ -148,6 +148,27 @@ for (const source of ["nodes", "offsite"]) {
   });
 }
 
+Deno.test("a recreated volume gets the copies that the application had last", async () => {
+  await using shop = new MirroredShop();
+  const { holder, voter } = await shop.start();
+  const apps = clientOf(voter, AppService);
+  const remove = async () => {
+    await Array.fromAsync(apps.remove({ application: "shop", removeVolumes: true }));
+    await untilRecordsAgree(shop.nodes);
+  };
+  await shop.commit(holder, "saved");
+  await cli(holder, "backup shop");
+  await cli(holder, `volume set ${VOLUME} --copies 1`);
+  await remove();
+  await shop.deploy();
+  await untilRecordsAgree(shop.nodes);
+  await remove();
+  await cli(voter, "restore shop");
+  const register = holder.running.volumeRecords.registers(VOLUME).find((each) => each.holder !== "");
+  assert.deepEqual(shop.rows(holder), ["saved"]);
+  assert.deepEqual(copiesOf(register).map(({ isInSync }) => isInSync), [true, true]);
+});
+
 Deno.test("a service that a restore has left stopped does not fail over", async () => {
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start();

@@ -2,6 +2,7 @@ import type { BackupContext } from "../../../../proto/gen/hypercore/v1/backup_pb
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { isPartial } from "../../../cluster/state/core/revision_key.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { indexAsOf } from "../../../storage/backups/catalog.ts";
@@ -94,7 +95,10 @@ export class AppRestores {
     const lock = await locks.take(application, run);
     try {
       const plan = await this.#plan(run);
-      const imagesBefore = dataImages.of(application);
+      const before = {
+        imagesBefore: dataImages.of(application),
+        stoppedBefore: dataImages.leftStopped(application),
+      };
       const { keptAs, problems } = await this.#carryOut(plan, run);
       const { restorePoint: { atMs, volumes }, deleted, stopped } = plan;
       const holders = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
@@ -115,7 +119,7 @@ export class AppRestores {
           ...problems,
         ],
         stoppedServices: stopped.images().map(({ service }) => service),
-        advice: this.#advice(plan, { ...run, imagesBefore }),
+        advice: this.#advice(plan, { ...run, ...before }),
       };
     } finally {
       await lock.release(nodeId);
@@ -270,17 +274,28 @@ export class AppRestores {
 
   #advice(
     { recorded, stopped, earlier }: RestorePlan,
-    { application, imagesBefore, isOffsite }: Run & { imagesBefore: readonly RunImage[] },
+    { application, imagesBefore, stoppedBefore, isOffsite }: Run & {
+      imagesBefore: readonly RunImage[];
+      stoppedBefore: readonly string[];
+    },
   ): string[] {
     const { store, registers } = this.#options;
     if (store.record(application) !== undefined) {
       const differing = stopped.images();
-      if (differing.length === 0) return [];
-      const revision = store.revisions(application).find(({ value }) => {
+      // An earlier restore has stopped these services, and they have the images of this one.
+      const matching = stoppedBefore.filter((name) => !differing.some(({ service }) => service === name));
+      const starts = matching.map((name) =>
+        `${name} is still stopped. Start it with: hypercore start ${application}/${name}`
+      );
+      if (differing.length === 0) return starts;
+      const revision = store.revisions(application).find(({ key, value }) => {
         const images = runImages(value.services);
-        return images.length > 0 && images.every((image) => isRecorded(image, recorded));
+        return !isPartial(key) && images.length > 0 && images.every((image) => isRecorded(image, recorded));
       });
-      return stoppedAdvice(application, { recorded, differing, revision: revision?.value.number });
+      return [
+        ...starts,
+        ...stoppedAdvice(application, { recorded, differing, revision: revision?.value.number }),
+      ];
     }
     // A backup after "down -v" lacks the deleted volumes, and "up" would create them empty.
     const lastTimes = new Map(

@@ -42,7 +42,7 @@ export class DataImages {
     const { store, versions } = this.#options;
     const noted = versions.dataImages(application)?.images;
     if (store.record(application)?.isRemoving !== false) return noted ?? versions.lastRun(application);
-    const stopped = this.leftStopped(application);
+    const stopped = this.#unstarted(application);
     // During a rollout, the newer image counts once it has a replica, because it may have migrated the data.
     const rank = ({ instance }: ReplicaImage) =>
       instance === undefined ? -1 : numberOf(instance.workload.sourceRequest!.replica!.revision);
@@ -63,8 +63,17 @@ export class DataImages {
     return this.#replicas(application).filter((replica) => !isRecorded(replica, recorded));
   }
 
-  /** Returns the names of the services whose images differed at the latest restore, and that have not started since. */
+  /** Returns the names of the services that the latest restore has left stopped, and that have not started since. */
   leftStopped(application: string): string[] {
+    const completed = this.#options.core.replicas(application).filter(({ workload }) =>
+      workload.status === "completed"
+    )
+      .map(({ workload }) => workload.sourceRequest!.replica!.service);
+    return this.#unstarted(application).filter((service) => !completed.includes(service));
+  }
+
+  /** Returns the names of the services whose images differed at the latest restore, and that have not started since. */
+  #unstarted(application: string): string[] {
     const { stopped = {} } = this.#options.versions.dataImages(application) ?? {};
     if (Object.keys(stopped).length === 0) return [];
     const isUnstarted = ({ id, instance }: ReplicaImage) =>
@@ -81,13 +90,7 @@ export class DataImages {
     application: string,
     { unnamed, action }: { unnamed: readonly string[]; action: string },
   ): void {
-    const completed = this.#options.core.replicas(application).filter(({ workload }) =>
-      workload.status === "completed"
-    )
-      .map(({ workload }) => workload.sourceRequest!.replica!.service);
-    const service = this.leftStopped(application).find((name) =>
-      unnamed.includes(name) && !completed.includes(name)
-    );
+    const service = this.leftStopped(application).find((name) => unnamed.includes(name));
     if (service === undefined) return;
     const reason =
       `a restore has left "${service}" stopped, because the backup was made with another image. ` +

@@ -29,9 +29,9 @@ export function stoppedAdvice(
   const reasons = differing.map((image) => `${image.service} stays stopped: ${comparison(image, recorded)}.`);
   const earlier = recorded.filter(({ service }) => differing.some((each) => each.service === service));
   const ways = [];
-  if (earlier.length > 0 && !earlier.some((image) => hasSameTag(image, differing))) {
+  if (!earlier.some((image) => hasSameTag(image, differing))) {
     ways.push("To run the earlier version, make sure that the Compose file names it, and run: hypercore up");
-  } else if (earlier.length > 0 && revision !== undefined) {
+  } else if (revision !== undefined) {
     ways.push(`To run the earlier version: hypercore rollback ${application} ${revision}`);
   } else {
     for (const { service, imageRef, digest } of earlier) {
