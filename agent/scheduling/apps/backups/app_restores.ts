@@ -119,7 +119,7 @@ export class AppRestores {
           ...problems,
         ],
         stoppedServices: stopped.images().map(({ service }) => service),
-        advice: this.#advice(plan, { ...run, ...before }),
+        advice: [...this.#nodeAdvice(plan, run), ...this.#advice(plan, { ...run, ...before })],
       };
     } finally {
       await lock.release(nodeId);
@@ -270,6 +270,22 @@ export class AppRestores {
         `${former.path} is no longer a managed directory; "hypercore cp --at" fetches its files from ${name}`,
       ];
     });
+  }
+
+  /** Returns a line for each recreated volume that may be on another node than before. A placement constraint can then reject `up`. */
+  #nodeAdvice({ deleted, contexts, restorePoint }: RestorePlan, { application, isOffsite }: Run): string[] {
+    const { core, registers } = this.#options;
+    if (core.nodes().length === 1) return [];
+    const at = new Date(restorePoint.atMs).toISOString();
+    const again = `hypercore restore ${application}${isOffsite ? " --offsite" : ""} --at ${at}`;
+    return deleted.flatMap(({ id, name }) =>
+      registers.records.holders(name).filter(({ nodeId }) => nodeId !== contexts.get(id)?.nodeId).map((
+        { nodeName },
+      ) =>
+        `${name} may have been on another node than ${nodeName}. If "hypercore up" is rejected for that reason, ` +
+        `delete the restored data with "hypercore volume remove ${name}", and then run "hypercore up" and "${again}"`
+      )
+    );
   }
 
   #advice(
