@@ -9,7 +9,7 @@ import { FIRST_BACKUP_MS } from "../../../agent/storage/backups/limits.ts";
 import { AppStore } from "../../../agent/scheduling/apps/app_store.ts";
 import { CertificateRecords } from "../../../agent/network/certificates/certificate_records.ts";
 import { TargetRepository } from "../../../agent/operations/offsite/target_repository.ts";
-import { WorkloadManager } from "../../../agent/workloads/manager.ts";
+import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { pem } from "../../../agent/cluster/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../../agent/cluster/peer/make_certificate.ts";
 import { clientOf, startNodes, type TestNode } from "../../cluster/nodes.ts";
@@ -296,16 +296,16 @@ Deno.test("a slow volume delays only its own application, which stays consistent
   await lab.json(n1, "offsite set TARGET --every 1m");
   const { offsite, volumeRecords } = n1.running;
   const timeOf = (name: string) => offsite.state()!.volumes.get(volumeRecords.holders(name)[0].id);
-  // Keeps the first pause of n1's workload from beginning.
+  // Holds back the reading of the volume on n1.
   const released = Promise.withResolvers<void>();
   using hook = new DisposableStack();
-  const { whilePaused } = WorkloadManager.prototype;
-  hook.defer(() => WorkloadManager.prototype.whilePaused = whilePaused);
+  const { run } = Restic.prototype;
+  hook.defer(() => void (Restic.prototype.run = run));
   hook.defer(released.resolve);
-  WorkloadManager.prototype.whilePaused = async function (this: WorkloadManager, ...args) {
-    if (this.usersOf("shop_db").length > 0) await released.promise;
-    return await whilePaused.apply(this, args);
-  } as typeof whilePaused;
+  Restic.prototype.run = async function (args, options) {
+    if (options.cwd?.endsWith("/shop_db")) await released.promise;
+    return await run.call(this, args, options);
+  };
 
   const asked = lab.cli(n1, "offsite backup");
   await until(
