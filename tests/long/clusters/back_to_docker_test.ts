@@ -66,9 +66,9 @@ Deno.test("projects migrate back to Docker with everything that they own", async
     for (const path of paths) await write(`my-blog/${service}`, path);
   }
   await write("gate/dns", "/zones");
+  await run("sed -i '/old:/d; s/, archive: / /' compose.yaml", blog);
+  await run("hypercore rm --stop --force tool && hypercore --profile jobs up --yes --remove-orphans", blog);
   await run(`hypercore checkout my-blog ${renamed}`, { dir: agent.dir });
-  await run("sed -i '/old:/d; s/, archive: / /' compose.yaml");
-  await run("hypercore rm --stop --force tool && hypercore --profile jobs up --yes --remove-orphans");
 
   await t.step("a connected project or a taken port rejects it before anything stops", async () => {
     const before = await agent.ok("list", "--quiet");

@@ -68,9 +68,17 @@ export class AppInventory {
     );
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
+    // Another application that mounts the same volume may have taken it to Docker.
+    const outdatedIds = new Set(
+      [...store.allFolders()].flatMap(([, { outdated }]) => Object.values(outdated)),
+    );
+    const volumes = this.volumes(application).map((each) => ({
+      ...each,
+      isOutdated: outdatedIds.has(each.id),
+    }));
     return create(InventorySchema, {
       isDeployed: store.record(application) !== undefined,
-      volumes: withUsers(this.volumes(application), { application, others, managedDirectories }),
+      volumes: withUsers(volumes, { application, others, managedDirectories }),
       managedDirectories,
       plainDirectories: this.#plainDirectories(application, managedDirectories),
       secrets: secrets.list().filter(({ name }) => isNamedAfter(application, name))
@@ -143,11 +151,7 @@ export class AppInventory {
   #volumesAmong(application: string, candidates: Register[]): InventoryVolume[] {
     const { store, appVolumes, backupRecords } = this.#options;
     const claims = claimsOf(application, { store, volumeRecords: { registers: () => candidates } });
-    const { volumes: directories, origins } = store.folders(application);
-    // Another application that mounts the same volume may have taken it to Docker.
-    const outdatedIds = new Set(
-      [...store.allFolders()].flatMap(([, { outdated }]) => Object.values(outdated)),
-    );
+    const { volumes: directories, origins, outdated } = store.folders(application);
     const used = store.names.has(application) ? appVolumes.used(application) : [];
     const usedIds = new Set(used.map(({ id }) => id));
     const isListed = this.listsName(application, claims);
@@ -180,7 +184,7 @@ export class AppInventory {
         isOwned: owning.length > 0 ? owning.some(isOwned) : isOwned(register),
         directory: directories.find(({ volume }) => volume === name)?.path,
         dockerVolume: origins.find(({ volume }) => volume === name)?.dockerVolume,
-        isOutdated: outdatedIds.has(id),
+        isOutdated: outdated[name] === id,
       });
     });
     return volumes.sort((a, b) => compareTexts(a.name, b.name) || a.createdAtMs - b.createdAtMs);
