@@ -43,7 +43,7 @@ import { returnImages } from "./images.ts";
 import type { SelectedProject } from "./leaving.ts";
 import { type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
 import { awaitFreePorts } from "./ports.ts";
-import { selectProject, sourceOfOther, startCommand } from "./selection.ts";
+import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selection.ts";
 
 const GOES_ON =
   "it is too late to undo this: the way back continues in the background, and starts the project in Docker\n";
@@ -61,8 +61,6 @@ interface Writing extends Plan, Run {
   copies: PlainCopy[];
   /** Closes the copies. */
   held: DisposableStack;
-  /** Names of the volumes that its services mount. Those on other nodes can be copied only after the application is removed. */
-  used: Set<string>;
 }
 
 /** Runs `hypercore down --to-docker`. */
@@ -136,7 +134,6 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
       application: plan.project.application.name,
       copies: [],
       held,
-      used: usedVolumes(plan.inventory),
     };
   });
   const { departures } = journal.changes;
@@ -144,13 +141,15 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   try {
     for (const writing of projects) await prepare(writing);
     await requireRoom(projects.flatMap(({ copies }) => copies), run);
+    // A volume of another node that is in use can be copied only after its users are removed.
+    const usedBefore = usedVolumes(plans.map(({ inventory }) => inventory));
     for (const writing of projects) {
       await beginCopies(writing.copies, writing);
-      await receiveCopies(writing.copies.filter((copy) => !isUsed(copy, writing)), writing);
+      await receiveCopies(writing.copies.filter((copy) => !isAmong(copy, usedBefore)), writing);
     }
-    await depart(projects, run);
+    const used = usedBefore.union(await depart(projects, run));
     for (const writing of projects) {
-      await receiveCopies(writing.copies.filter((copy) => isUsed(copy, writing)), writing);
+      await receiveCopies(writing.copies.filter((copy) => isAmong(copy, used)), writing);
     }
   } catch (error) {
     await undo(projects, run);
@@ -183,12 +182,8 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   await journal.end("succeeded");
 }
 
-function usedVolumes(inventory: Plan["inventory"]): Set<string> {
-  return new Set(inventory.filter(({ state }) => state === "used").map(({ name }) => name));
-}
-
-function isUsed({ destination }: PlainCopy, { used }: Writing): boolean {
-  return used.has(destination.volume);
+function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): boolean {
+  return volumes.has(destination.volume);
 }
 
 /** Gives Docker the images, containers and volumes of a project, and opens its copies. */
@@ -200,8 +195,11 @@ async function prepare(writing: Writing): Promise<void> {
   writing.copies.push(...await openCopies(destinations, writing));
 }
 
-/** Stops the applications, copies their last changes on this node, notes their departures in the journal, and removes them. */
-async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<void> {
+/**
+ * Stops the applications, copies their last changes on this node, notes their departures in the journal, and removes them. Returns the
+ * names of the volumes that they used last.
+ */
+async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<Set<string>> {
   const departures: Departure[] = [];
   const deployed: Writing[] = [];
   for (const writing of projects) {
@@ -244,15 +242,15 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
   }));
   await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
   for (const writing of projects) await requireOwnVolumes(writing);
-  for (const { application, used } of deployed) {
-    // A deployment or a job may have begun to use a volume that was copied as an unused one.
-    const { volumes } = await api.client(AppService).getInventory({ application }, { signal });
-    for (const name of usedVolumes(volumes)) used.add(name);
-  }
+  // A deployment or a job may have begun to use a volume that was copied as an unused one.
+  const inventories = await Promise.all(
+    deployed.map(({ application }) => api.client(AppService).getInventory({ application }, { signal })),
+  );
   signal.throwIfAborted();
   journal.changes.departures.push(...departures);
   await journal.save();
   await allDone(deployed.map((writing) => changeApplication("remove", writing)));
+  return usedVolumes(inventories.map(({ volumes }) => volumes));
 }
 
 /** Starts the applications again. Once one may have been removed, leaves an interrupted command or an unfinished removal to its guard. */

@@ -5,6 +5,7 @@
 
 import { basename, relative, resolve } from "node:path";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { isOfService } from "../../../../runtime/volumes/generated_names.ts";
 import { findApplication } from "../../../client/names.ts";
@@ -105,6 +106,13 @@ export async function sourceOfOther(given: string, command: Command): Promise<Pr
     },
     io: inDirectory(home, io),
   };
+}
+
+/** Returns the names of the volumes that any of these projects mounts. One project can write to a volume that is unused for its owner. */
+export function usedVolumes(
+  inventories: readonly (readonly Pick<InventoryVolume, "name" | "state">[])[],
+): Set<string> {
+  return new Set(inventories.flat().filter(({ state }) => state === "used").map(({ name }) => name));
 }
 
 /** Returns the shell command that starts a project once it has left the cluster. */

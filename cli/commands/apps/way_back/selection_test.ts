@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { chooseProfiles } from "./selection.ts";
+import { chooseProfiles, usedVolumes } from "./selection.ts";
 
 Deno.test("Docker gets the profiles of the deployed services, and starts no other service", () => {
   const services = { web: {}, cron: { profiles: ["all", "jobs"] }, debug: { profiles: ["all"] } };
@@ -9,4 +9,10 @@ Deno.test("Docker gets the profiles of the deployed services, and starts no othe
   assert.deepEqual(choose(["web", "cron"]), { profiles: ["jobs"], namesServices: false });
   assert.deepEqual(choose(["web", "debug"]), { profiles: [], namesServices: true });
   assert.deepEqual(choose(["web", "cron", "debug"], ["*"]), { profiles: ["*"], namesServices: false });
+});
+
+Deno.test("a volume is in use if another project writes to it while its owner is down", () => {
+  const owner = [{ name: "blog_rows", state: "unused" }, { name: "blog_archive", state: "unused" }];
+  const writer = [{ name: "blog_rows", state: "used" }];
+  assert.deepEqual(usedVolumes([owner, writer]), new Set(["blog_rows"]));
 });
