@@ -10,7 +10,7 @@ import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 const application = "shop";
 
-/** Returns a database on n2, and two services without volumes on n1. "web" migrates the database over the network. */
+/** Returns a database on n2, and services without volumes on n1. "web" migrates the database over the network. */
 function shop(webImage: string) {
   const service = (name: string, node: string, template: object) => ({
     name,
@@ -24,7 +24,10 @@ function shop(webImage: string) {
   const mounts = [{ type: "volume", source: "shop_db", target: "/data" }];
   const services = [
     service("db", "n2", { imageRef: "db:1", mounts }),
-    service("web", "n1", { imageRef: webImage }),
+    {
+      ...service("web", "n1", { imageRef: webImage }),
+      dependsOn: [{ service: "db", condition: "started", restart: true }],
+    },
     {
       ...service("edge", "n1", { imageRef: "edge:1" }),
       dependsOn: [{ service: "web", condition: "started" }],
@@ -98,6 +101,10 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
   await t.step("only a command that names the service starts it", async () => {
     assert.match(await run("restart shop", 1), /a restore has left "web" stopped/);
     assert.match(await run("start shop/edge", 1), /a restore has left "web" stopped/);
+    assert.match(await run("update shop/edge --image db:1", 1), /a restore has left "web" stopped/);
+    assert.match(await run("scale shop/edge=2", 1), /a restore has left "web" stopped/);
+    // A new database would give "web" new replicas.
+    assert.match(await run("update shop/db --image edge:1", 1), /a restore has left "web" stopped/);
     assert.equal(runningWeb(), "");
   });
 
@@ -108,6 +115,27 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     assert.match(await run("restore shop"), /web stays stopped: .* made with web:1\./);
     await deploy("web:1");
     assert.equal(runningWeb(), "web:1");
+  });
+
+  await t.step("a completed migration with another image does not run again in a restart", async () => {
+    const { services } = shop("web:1");
+    const template = { imageRef: "web:2", memory: 64, restart: "no", constraints: ["node.name=n1"] };
+    const migrations = () =>
+      n1.running.cluster.core.replicas(application).map(({ workload }) => workload)
+        .filter(({ sourceRequest }) => sourceRequest!.replica!.service === "migrate");
+    await Array.fromAsync(
+      apps.deploy({
+        application: { name: application, services: [...services, { name: "migrate", template }] },
+      }),
+    );
+    const [{ id }] = migrations();
+    n1.engine.exit(id, 0);
+    await until("the migration has completed", () => migrations()[0].status === "completed");
+    await untilRecordsAgree(nodes);
+    assert.match(await run("restore shop"), /migrate stays stopped/);
+    assert.match(await run("restart shop", 1), /a restore has left "migrate" stopped/);
+    await run("rollback shop");
+    await until("the migration is removed", () => migrations().length === 0);
   });
 
   await t.step("a deleted volume comes back on its node while the application is down", async () => {
@@ -122,6 +150,21 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     assert.equal(read(), "schema 1");
     assert.match(await run("backup shop"), /: shop_db on n1/);
   });
+
+  await t.step(
+    "a rollback starts the earlier image, and each restore while down names that image",
+    async () => {
+      await deploy("web:1");
+      await deploy("web:2");
+      await run("restore shop");
+      await run("rollback shop");
+      assert.equal(runningWeb(), "web:1");
+      await deploy("web:2");
+      await run("remove shop");
+      await run("restore shop");
+      assert.match(await run("restore shop"), /web had the image web:1\. It has had another image since/);
+    },
+  );
 
   await t.step("a volume that has taken the name of a deleted one gets its backup", async () => {
     await deploy("web:1");

@@ -112,7 +112,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
-  dataImages: Pick<DataImages, "noteRemoval" | "requireNamed">;
+  dataImages: Pick<DataImages, "noteRemoval" | "requireNamed" | "leftStopped">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
@@ -184,6 +184,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "is
   isUsable?: (id: string) => boolean;
   /** Reports whether a service is to run. If it has failed, or was stopped on a node that is lost, it then gets new replicas. */
   isStarted?: (service: string) => boolean;
+  /** Reports whether the user has asked for a service, so that it may start although a restore has left it stopped. By default `isStarted`. */
+  isNamed?: (service: string) => boolean;
   /** See `AppRevision.optional_services`. */
   optionalServices?: string[];
   /** Orphans and services of inactive profiles that do not run. A change that would start one is refused. */
@@ -402,6 +404,10 @@ export class AppChanges {
           ? earlier.project
           : undefined,
         cause: `rollback to ${earlier.number}`,
+        isNamed: (service) =>
+          earlier.services.some((release) =>
+            release.service!.name === service && changesTemplate(release, baseOf(current)!.services)
+          ),
       };
     });
     if (!isNoChange(change.plan.changes)) return change;
@@ -502,7 +508,7 @@ export class AppChanges {
       });
       checkApplication({ name, services: scaled, contents: [] }, action);
       const text = Object.entries(replicas).map(([service, count]) => `${service}=${count}`).join(" ");
-      return { services: scaled, cause: `scale ${text}` };
+      return { services: scaled, cause: `scale ${text}`, isNamed: (service) => counts.has(service) };
     });
   }
 
@@ -517,6 +523,7 @@ export class AppChanges {
         cause: "restart",
         isRerun: (id) => ids.includes(id),
         isStarted: () => false,
+        isNamed: (name) => !others.some(({ service }) => service!.name === name),
         optionalServices: others.map(({ service }) => service!.name)
           .filter((service) => !running.includes(service)),
       };
@@ -534,15 +541,17 @@ export class AppChanges {
       const services = servicesOf(required(current, name));
       for (const service of only) findService(services, service, action);
       const chosen = only.length > 0 ? withDependencies(services, only) : services.map(({ name }) => name);
-      const unnamed = chosen.filter((service) =>
-        options.areDependencies || (only.length > 0 && !only.includes(service))
-      );
-      if (unnamed.length > 0) this.#options.dataImages.requireNamed(name, { unnamed, action });
+      const named = options.areDependencies ? [] : only.length > 0 ? only : chosen;
+      const { dataImages } = this.#options;
+      dataImages.requireNamed(name, { resumed: chosen.filter((each) => !named.includes(each)), action });
+      // Whoever starts the newer version of a service also needs its completed dependencies, such as a migration.
+      const startsNewer = dataImages.leftStopped(name).some((service) => named.includes(service));
       const { running, isRerun } = this.#activity(name, { current, chosen });
       return {
         services,
         cause: "start",
         isStarted: (service) => chosen.includes(service),
+        isNamed: (service) => (startsNewer ? chosen : named).includes(service),
         isRerun: options.reruns ? isRerun : undefined,
         optionalServices: sideJobs(services, { chosen, running }),
       };
@@ -563,7 +572,8 @@ export class AppChanges {
       );
       checkApplication({ name, services, contents: [] }, action);
       const policyOf = (each: Service) => each.name === service ? updatePolicy(each) : undefined;
-      return { services, policyOf, updated: service, cause: `update ${service}` };
+      const isNamed = (each: string) => each === service;
+      return { services, policyOf, isNamed, updated: service, cause: `update ${service}` };
     });
   }
 
@@ -708,6 +718,7 @@ export class AppChanges {
         services: images.services,
       }, options);
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
+      this.#requireNamed(name, { ...options, asked, revision, changes });
       const notes = dataNotes(revision.services.map(({ service }) => service!), {
         changes,
         uses: folders.uses().filter(({ owner }) => owner === name),
@@ -816,6 +827,34 @@ export class AppChanges {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  /** Throws `precondition` if a change would start, as a side effect, a service that a restore has left stopped. */
+  #requireNamed(
+    name: string,
+    { asked, revision, changes, action, isRepair }: Pick<Plan, "changes"> & {
+      asked: Next;
+      revision: AppRevision;
+      action: string;
+      isRepair?: boolean;
+    },
+  ): void {
+    const { isStarted, isNamed = isStarted, deployed } = asked;
+    const active = revision.services.filter(({ replicaIds }) => replicaIds.length > 0)
+      .map(({ service }) => service!);
+    const names = active.map(({ name }) => name);
+    const renewed = names.filter((name) =>
+      changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
+    );
+    const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
+    // Only a repair and `up` leave the stopped dependencies of these services alone.
+    const resumed = isRepair || deployed?.merge !== undefined ? [] : withDependencies(active, started);
+    const isUnnamed = (service: string) => !isNamed?.(service);
+    this.#options.dataImages.requireNamed(name, {
+      resumed: resumed.filter(isUnnamed),
+      renewed: renewed.filter(isUnnamed),
+      action,
+    });
   }
 
   #homeAfter(name: string, change: Omit<HomeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {

@@ -174,7 +174,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     },
     dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
     defaultCopies: () => 2,
-    dataImages: { noteRemoval: () => Promise.resolve() },
+    dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
     appVolumes: { of: () => () => [], used: () => [] },
     uniqueness: { lockAll: async function* () {} },
     imageChoice,

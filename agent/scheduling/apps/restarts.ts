@@ -103,10 +103,14 @@ export class Restarts {
       ) => member.id);
     const steps = restartSteps(releases, { ...observed, services, otherMembers });
     const inPlace = steps.filter((step) => step.kind !== "rerun");
-    const unnamed = inPlace.map(({ replica }) => replica.release.service!.name).filter((name) =>
-      !services.includes(name)
-    );
-    this.#options.dataImages.requireNamed(run.application, { unnamed, action });
+    const unnamedOf = (ids: readonly string[]) =>
+      releases.filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
+        .map(({ service }) => service!.name).filter((name) => !services.includes(name));
+    this.#options.dataImages.requireNamed(run.application, {
+      resumed: unnamedOf(inPlace.map(({ replica }) => replica.id)),
+      renewed: unnamedOf(steps.flatMap((step) => step.kind === "rerun" ? step.ids : [])),
+      action,
+    });
     for (const { replica } of inPlace) {
       checkHostRole(replica.release.service!.template!, run.client);
       checkEntry(replica.release.service!.template!, { ...run, store });

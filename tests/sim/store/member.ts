@@ -126,7 +126,7 @@ export class StoreMember {
         nowMs,
       })),
       workloadSecrets: { check: () => Promise.resolve() },
-      dataImages: { noteRemoval: () => Promise.resolve() },
+      dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
       leftVolumes: { find: () => [] },
       preflight: {
         check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] }),

@@ -96,7 +96,7 @@ export class AppRestores {
     try {
       const plan = await this.#plan(run);
       const before = {
-        imagesBefore: dataImages.of(application),
+        imagesBefore: [...dataImages.of(application), ...dataImages.lastDeployed(application)],
         stoppedBefore: dataImages.leftStopped(application),
       };
       const { keptAs, problems } = await this.#carryOut(plan, run);

@@ -26,6 +26,15 @@ export interface ReplicaImage extends RunImage {
   isDesired: boolean;
 }
 
+/** The services that a command starts although the user has not named them. */
+export interface UnnamedStarts {
+  /** Services whose stopped replicas start again. A completed replica does not. */
+  resumed: readonly string[];
+  /** Services that get new replicas. */
+  renewed?: readonly string[];
+  action: string;
+}
+
 /**
  * Knows which images last ran on an application's data. Backups record them. They are the deployed images, except for services that
  * have not started since a restore.
@@ -58,6 +67,11 @@ export class DataImages {
     return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
   }
 
+  /** Returns the images that an application had when it was removed. A restore does not change them. */
+  lastDeployed(application: string): RunImage[] {
+    return this.#options.versions.lastRun(application);
+  }
+
   /** Returns the replicas whose images differ from the images in a restore point. */
   differing(application: string, recorded: readonly RunImage[]): ReplicaImage[] {
     return this.#replicas(application).filter((replica) => !isRecorded(replica, recorded));
@@ -85,12 +99,10 @@ export class DataImages {
     return [...services].filter(([, replicas]) => replicas.every(isUnstarted)).map(([service]) => service);
   }
 
-  /** Throws `precondition` if a command would start a service that a restore has left stopped. `unnamed` are the services that it starts without the user having named them. */
-  requireNamed(
-    application: string,
-    { unnamed, action }: { unnamed: readonly string[]; action: string },
-  ): void {
-    const service = this.leftStopped(application).find((name) => unnamed.includes(name));
+  /** Throws `precondition` if a command would start a service that a restore has left stopped. */
+  requireNamed(application: string, { resumed, renewed = [], action }: UnnamedStarts): void {
+    const service = this.leftStopped(application).find((name) => resumed.includes(name)) ??
+      this.#unstarted(application).find((name) => renewed.includes(name));
     if (service === undefined) return;
     const reason =
       `a restore has left "${service}" stopped, because the backup was made with another image. ` +

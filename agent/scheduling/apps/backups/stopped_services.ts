@@ -41,9 +41,9 @@ export class StoppedServices {
     this.#options = options;
   }
 
-  /** Returns the image of each service that stays stopped. A service that has completed does not run again anyway. */
+  /** Returns the image of each service that stays stopped. A completed service counts too, because `up` and `start` run it again. */
   images(): RunImage[] {
-    const lasting = this.#differing().filter((replica) => replica.isDesired && !this.#hasCompleted(replica));
+    const lasting = this.#differing().filter(({ isDesired }) => isDesired);
     return [...new Map(lasting.map((replica) => [replica.service, replica])).values()];
   }
 
