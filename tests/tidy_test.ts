@@ -200,11 +200,14 @@ Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () 
 });
 
 Deno.test("commands read the files of a project only through openPath", () => {
-  const reads =
-    /\b(Deno\.(open|read(Text)?File|copyFile)(Sync)?|readFileSync|createReadStream|io\.readTextFile)\b|node:fs\/promises/;
+  const ways = [
+    /\bDeno\.(open|copyFile)|\.read(Text)?File(Sync)?\b|\} = Deno;|\bopenWithoutLinks\b/,
+    // Every use of node:fs, except for the functions that return only metadata.
+    /(?<!import \{ ((exists|l?stat|statfs|readdir)Sync,? )+\} from )"node:fs\b/,
+  ];
   const readers = code.filter(({ path, text }) =>
     /^cli\/(compose\/|commands\/(apps\/|lifecycle\/|project\.ts))/.test(path) &&
-    reads.test(withoutComments(text))
+    ways.some((way) => way.test(withoutComments(text)))
   );
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
     // These read the user's own state, the data directory, or files of the system and of Docker.
@@ -228,7 +231,22 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
   assert.deepEqual(storing, ["cli/commands/apps/consent/mod.ts", "cli/commands/apps/consent/state.ts"]);
   assert.ok(!having(/\bwrite\w*\(/).includes("cli/commands/apps/consent/state.ts"));
   const granting = having(/\bgrantConsent\(/);
-  assert.deepEqual(having(/await reviewConsent\(/).filter((path) => !granting.includes(path)), []);
+  assert.deepEqual(having(/(?<!function )\breviewConsent\(/).filter((path) => !granting.includes(path)), []);
+  assert.deepEqual(
+    having(/\b(readProject|readApplication)\(/).filter((path) => !granting.includes(path)),
+    [
+      // These pass the project to a module that asks for consent.
+      "cli/commands/apps/deploy.ts",
+      "cli/commands/apps/read_project.ts",
+      "cli/commands/apps/way_back/mod.ts",
+      "cli/commands/apps/way_back/selection.ts",
+      "cli/compose/mod.ts",
+      // These only show the project, or take names from it.
+      "cli/commands/apps/config.ts",
+      "cli/commands/lifecycle/down_images.ts",
+      "cli/commands/lifecycle/service_volumes.ts",
+    ].sort(),
+  );
 });
 
 Deno.test("forbidden imports are detected", () => {

@@ -57,7 +57,9 @@ export const ROOT_KEYS = [
  * column and key at the first error.
  */
 export function readApplication(input: ComposeInput): ComposeApplication {
-  const { model, name, isNamedByFiles, variables, notes, reaches, files, folder } = readModel(input);
+  const { model, name, isNamedByFiles, isNamedByUser, variables, notes, reaches, files, folder } = readModel(
+    input,
+  );
   const contents = new Contents(name);
   const active = activeServices(model, [
     ...activeProfiles(input, variables),
@@ -110,7 +112,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
       text: `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
     });
   }
-  const ownIfNew = addServiceReaches(services, { name, isNamedByFiles, reaches });
+  const own = addServiceReaches(services, { name, isNamedByFiles, reaches });
   return {
     application: create(ApplicationSchema, {
       name,
@@ -133,7 +135,8 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     folder: reaches.folder,
     ownsFolder: reaches.isInProject(reaches.folder),
     reaches: reaches.all,
-    ownIfNew,
+    ownIfNew: isNamedByFiles ? own : [],
+    ownByDirectory: isNamedByFiles || isNamedByUser ? [] : own,
     sourcePaths: [...reaches.sourcePaths.values()].filter(({ isStream }) => !isStream),
     mountedPaths: [],
     covered: reaches.covered,
@@ -200,7 +203,8 @@ export function readModel(input: ComposeInput) {
     }
   }
   const isNamedByUser = Boolean(input.projectName ?? input.environment.COMPOSE_PROJECT_NAME);
-  return { ...result, name, files, folder, reaches, isNamedByFiles: !isNamedByUser && name !== defaultName };
+  const isNamedByFiles = !isNamedByUser && name !== defaultName;
+  return { ...result, name, files, folder, reaches, isNamedByFiles, isNamedByUser };
 }
 
 function parsedName(text: string): string {

@@ -12,6 +12,8 @@ import { isLink } from "./local_files.ts";
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
 const CHUNK_BYTES = 65_536;
+/** Matches the paths of device files that the system has made, such as /dev/null. */
+const SYSTEM_DEVICE = /^\/(dev\/(?!shm\/)|proc\/self\/fd\/)/;
 const [EPERM, ENOSYS, ELOOP] = [1, 38, 40];
 
 /** A path of this machine, and where it led when the command looked at it. */
@@ -79,7 +81,7 @@ class OpenedPath implements Disposable {
   /** The same for this process. */
   readonly #ownPath: string;
 
-  constructor(realPath: string, readonly descriptor?: ForeignFile) {
+  constructor(private readonly realPath: string, readonly descriptor?: ForeignFile) {
     this.path = descriptor?.path ?? realPath;
     this.#ownPath = descriptor === undefined ? realPath : `/proc/self/fd/${descriptor.fd}`;
     this.stat = Deno.statSync(this.#ownPath);
@@ -87,7 +89,7 @@ class OpenedPath implements Disposable {
 
   /** Reads a file or pipe. Throws an Error if it has more than `maxBytes`. */
   read(maxBytes: number): Uint8Array<ArrayBuffer> {
-    using file = Deno.openSync(this.#ownPath);
+    using file = this.#open();
     const chunks: Uint8Array[] = [];
     let size = 0;
     while (true) {
@@ -102,7 +104,7 @@ class OpenedPath implements Disposable {
 
   /** Returns the content of a file of any size. */
   stream(): ReadableStream<Uint8Array> {
-    return Deno.openSync(this.#ownPath).readable;
+    return this.#open().readable;
   }
 
   /** Yields the entries of a directory, ordered by name. `linkname` is the target of a symbolic link. */
@@ -116,6 +118,15 @@ class OpenedPath implements Disposable {
 
   [Symbol.dispose](): void {
     this.descriptor?.[Symbol.dispose]();
+  }
+
+  /** A workload without a user namespace can create a device file for any device of the node, which it cannot open itself. */
+  #open(): Deno.FsFile {
+    const { isBlockDevice, isCharDevice } = this.stat;
+    if ((isBlockDevice || isCharDevice) && !SYSTEM_DEVICE.test(this.realPath)) {
+      throw new Error("it is a device");
+    }
+    return Deno.openSync(this.#ownPath);
   }
 }
 

@@ -42,3 +42,15 @@ Deno.test("no path leads through the links of /proc", () => {
   Deno.symlinkSync(`/proc/self/root${dir}/private`, `${dir}/link`);
   assert.throws(() => resolvePath(`${dir}/link/file`), /leads into \/proc/);
 });
+
+Deno.test("a device file in a project is not read, unlike /dev/null", () => {
+  using stack = new DisposableStack();
+  using system = openPath(resolvePath("/dev/null"));
+  assert.equal(system.read(100).length, 0);
+  const path = `${directories(stack)}/null`;
+  // Only root can create one.
+  if (!new Deno.Command("mknod", { args: [path, "c", "1", "3"] }).outputSync().success) return;
+  using file = openPath(resolvePath(path));
+  assert.throws(() => file.read(100), /it is a device/);
+  assert.throws(() => file.stream(), /it is a device/);
+});

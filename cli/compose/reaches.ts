@@ -52,7 +52,11 @@ export class Reaches {
 
   /** Reports whether an absolute path leads into the project's folder. A home directory or /tmp is no project. */
   isInProject(path: string): boolean {
-    return this.#isProject && isWithin(realPath(path), this.folder);
+    try {
+      return this.#isProject && isWithin(resolvePath(path).realPath, this.folder);
+    } catch {
+      return false; // a loop of links, or a path into /proc
+    }
   }
 
   /** Adds a reach. `user` is the key of the Compose file, or the file, that causes it. */

@@ -12,14 +12,13 @@ import { isPublicPath } from "../../agent/spec/mounts.ts";
  * does not matter which keys have led to them.
  *
  * Volumes, networks and secrets are the application's own if their names begin with its name. That proves nothing if the files have
- * chosen this name. Then returns the names that are its own only if nothing has them yet.
+ * chosen this name. Returns the application, and everything that counts as its own because of that name.
  */
 export function addServiceReaches(
   services: readonly ReadService[],
   { name, isNamedByFiles, reaches }: { name: string; isNamedByFiles: boolean; reaches: Reaches },
 ): Reach[] {
-  const ownIfNew = new Map<string, Reach>();
-  if (isNamedByFiles) ownIfNew.set("", { kind: "application", name, usedBy: ["name"] });
+  const own = new Map<string, Reach>([["", { kind: "application", name, usedBy: ["name"] }]]);
   for (const { key, service } of services) {
     const user = `services.${key}`;
     for (const [kind, each] of usesOf(service.template!)) {
@@ -28,13 +27,13 @@ export function addServiceReaches(
       const isOwn = hasPrefix &&
         (kind === "volume" || kind === "network" || (kind === "secret" && !isNamedByFiles));
       if (!isOwn) reaches.add(kind, each, user);
-      else if (isNamedByFiles) {
-        const others = ownIfNew.get(`${kind} ${each}`)?.usedBy ?? [];
-        ownIfNew.set(`${kind} ${each}`, { kind, name: each, usedBy: [...new Set([...others, user])] });
+      else {
+        const others = own.get(`${kind} ${each}`)?.usedBy ?? [];
+        own.set(`${kind} ${each}`, { kind, name: each, usedBy: [...new Set([...others, user])] });
       }
     }
   }
-  return [...ownIfNew.values()];
+  return [...own.values()];
 }
 
 function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name: string]> {

@@ -56,6 +56,8 @@ export interface ComposeApplication {
   reaches: readonly Reach[];
   /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
   ownIfNew: readonly Reach[];
+  /** The same with the application's secrets, if the directory has given the name. It counts only if a workload could rename that directory. */
+  ownByDirectory: readonly Reach[];
   /** The paths of this machine that a deployment reads for itself, such as env files and build contexts, also optional ones that are missing. */
   sourcePaths: readonly ResolvedPath[];
   /** The paths of this machine that services mount or get copies of. Empty until the mounts are planned. */

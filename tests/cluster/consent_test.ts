@@ -258,4 +258,60 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     Deno.symlinkSync("vars", `${dir}/mail/data/config`);
     assert.match(await cli(`up ${mail} --yes`, { code: 2 }), /^! .* link .*data\/config -> ~\/mail\/vars$/m);
   });
+
+  await step("a link through a missing directory does not make a node's path the project's", async () => {
+    compose("hostile/part", { volumes: [`${dir}/hostile/x:/x`], deploy: { mode: "global" } });
+    Deno.writeTextFileSync(`${dir}/hostile/compose.yaml`, "include: [part/compose.yaml]");
+    Deno.symlinkSync("missing/../../private", `${dir}/hostile/x`);
+    assert.match(await cli("up -f ~/hostile/compose.yaml", { code: 2 }), /^! \.\/x -> ~\/private /m);
+    assert.ok(!allowed().includes("app:hostile:~/private"));
+  });
+
+  await step("a workload cannot choose the name of another application", async () => {
+    const data = [{ volumes: ["d:/d"] }, { volumes: { d: {} } }] as const;
+    await cli(`up ${compose("billing", ...data)}`);
+    const nested = compose("tree/deploy", { volumes: ["..:/app"] });
+    for (const command of ["up", "pull --ignore-pull-failures"]) await cli(`${command} ${nested} --yes`);
+    await refused(`up ${compose("tree/billing", ...data)} --yes`);
+    await cli("down billing");
+    await refused(`up ${compose("tree/deploy", {}, { name: "billing" })} --yes`);
+    await cli(`${nested} remove --purge --yes`, { code: 2 });
+    for (const command of ["up", "up"]) await cli(`${command} ${compose("tree/unused", ...data)} --yes`);
+  });
+
+  await step("the migration back to Docker needs consent to what a workload has added", async () => {
+    const cms = compose("cms", { volumes: [".:/app"] });
+    await cli(`up ${cms}`);
+    compose("cms", { volumes: [".:/app", `${dir}/private:/private`] });
+    await refused(`${cms} down --to-docker --yes`);
+    await cli(`${cms} down --to-docker --yes --grant folder:~/private:rw`);
+  });
+
+  await step("links that release 0.4.0 has deployed need no new consent, but later ones do", async () => {
+    const old = compose("old", { volumes: [".:/app", "./uploads:/uploads"] });
+    link("old/uploads", "disk");
+    Deno.writeTextFileSync(`${dir}/disk/env`, "A=1");
+    const linkVariables = () => Deno.symlinkSync(`${dir}/disk/env`, `${dir}/old/.env`);
+    linkVariables();
+    await cli(`up ${old} --yes`);
+    const [path, text] = Object.entries(root.files!).find(([path]) => path.includes("/consent/old."))!;
+    const keys = (JSON.parse(text).allowed as string[]).filter((key) => !key.includes("link "));
+    const asOldRelease = () => root.files![path] = JSON.stringify({ allowed: keys });
+    asOldRelease();
+    for (const command of ["pull --ignore-pull-failures", "up"]) await cli(`${command} ${old} --yes`);
+    asOldRelease();
+    Deno.removeSync(`${dir}/old/.env`);
+    linkVariables();
+    await refused(`up ${old} --yes`);
+  });
+
+  await step("a workload that deletes the target of .env gets nothing by the defaults", async () => {
+    const linked = compose("linked", { volumes: ["./data:/data", `${dir}/\${PART:-private}:/part`] });
+    Deno.mkdirSync(`${dir}/linked/data`);
+    Deno.writeTextFileSync(`${dir}/linked/data/env`, "PART=rows");
+    Deno.symlinkSync("data/env", `${dir}/linked/.env`);
+    await cli(`up ${linked} --yes`);
+    Deno.removeSync(`${dir}/linked/data/env`);
+    await refused(`up ${linked} --yes`);
+  });
 });

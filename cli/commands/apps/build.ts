@@ -39,6 +39,7 @@ export async function buildServices(given: readonly string[], flags: BuildOption
     ...project,
     reaches: project.reaches.filter(matters),
     ownIfNew: project.ownIfNew.filter(matters),
+    ownByDirectory: project.ownByDirectory.filter(matters),
   };
   const consent = await reviewConsent(reaching, { createsApplication: false, options, api, io });
   await grantConsent([consent], { paragraphs: [consentParagraph(consent)], options, action, io });

@@ -11,6 +11,7 @@ import {
   clientCommand,
   collected,
   graceOption,
+  grantOption,
   impliedOption,
   jsonOption,
   parsed,
@@ -62,6 +63,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
       ),
     )
     .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask")))
+    .addOption(grantOption())
     .addOption(switchOption("--remove-orphans", "also remove the services that the files lack"))
     .action(async (ids, options) => {
       if (options.with !== undefined && !options.toDocker) {

@@ -4,7 +4,7 @@ import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
 import { coveredFolders } from "../covered_folders.ts";
-import { statOf } from "../local_files.ts";
+import { isLink, statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
 
@@ -49,6 +49,9 @@ export function findProjectFiles(
   if (files.length === 0 && folderOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
+  // Whoever can delete the target of this link chooses the defaults of the variables.
+  const variableFile = resolve(folderOf(found), ".env");
+  if (envFiles.length === 0 && isLink(variableFile)) reaches.source(variableFile);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
   const variables = readVariables(
     given.map((path) => ({ path: resolve(cwd, path), shown: path })),

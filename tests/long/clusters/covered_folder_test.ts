@@ -123,7 +123,8 @@ Deno.test("the folders of an application stay where they were", async (t) => {
   await step(t, "the way back leaves plain folders, which can be deployed again", async () => {
     await run(
       n2,
-      "hypercore down --to-docker; cd .; hypercore up --yes --grant folder:/srv/uploads:rw; " +
+      "hypercore down --to-docker --yes --grant folder:/srv/uploads:rw; " +
+        "cd .; hypercore up --yes --grant folder:/srv/uploads:rw; " +
         "echo plain >conf/site; ! mountpoint .",
     );
     assert.equal(await inWeb("cat /conf/site /uploads/a /inner/rows"), "plain\nedited\nedited\n");

@@ -1,15 +1,14 @@
 /** Compares what a project asks for with what the user has allowed. Changes nothing. */
 
-import { Code, ConnectError } from "@connectrpc/connect";
+import { dirname } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Api } from "../../../client/mod.ts";
-import { findApplication } from "../../../client/names.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
 import type { ComposeApplication, Reach } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
+import { isRootOnNode } from "../mounts/root.ts";
 import type { Paragraph } from "../question.ts";
+import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
 import { type HostMount, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
 import { type Inquiry, Writers } from "./writers.ts";
 
@@ -44,7 +43,7 @@ export interface HostMounts {
 /** The parts of an application that need consent, and those that identify its project. */
 type Project = Pick<
   ComposeApplication,
-  "application" | "folder" | "reaches" | "ownIfNew" | "sourcePaths" | "mountedPaths"
+  "application" | "folder" | "reaches" | "ownIfNew" | "ownByDirectory" | "sourcePaths" | "mountedPaths"
 >;
 
 /**
@@ -61,7 +60,10 @@ export async function reviewConsent(
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
   const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
-  const doubted = given.has(CHECKED_OUT) ? [] : project.ownIfNew.filter(isNew);
+  const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })
+    ? project.ownByDirectory
+    : project.ownIfNew;
+  const doubted = given.has(CHECKED_OUT) ? [] : ownIfNew.filter(isNew);
   const asked = [...inquiry.api ? await existing(doubted, inquiry.api) : doubted, ...project.reaches];
   const linked = [...project.sourcePaths, ...project.mountedPaths].filter(({ links }) => links.length > 0);
   const newLinks = linked.filter((each) => isNew(linkReach(each)));
@@ -72,7 +74,9 @@ export async function reviewConsent(
   const hasNews = asked.some(isNew) || doubted.length + newLinks.length + newMounts.length > 0;
   const writers = await Writers.of(hasNews ? [...project.sourcePaths, ...newLinks] : [], inquiry);
   const forgeable = hasNews ? project.sourcePaths.find((each) => writers.couldWrite(each)) : undefined;
-  const escaping = newLinks.filter((each) => writers.hasEscapingLink(each));
+  const leaving = newLinks.filter((each) => writers.hasEscapingLink(each));
+  const inherited = await linksOfOldRelease(leaving, { ...inquiry, project, stored });
+  const escaping = leaving.filter((each) => !inherited.includes(each));
   const reaches = [
     ...asked,
     ...new Map(escaping.map((each) => [each.path, linkReach(each)])).values(),
@@ -83,7 +87,7 @@ export async function reviewConsent(
   const remembered = [
     ...asked,
     ...linked.map(linkReach),
-    ...createsApplication || forgeable === undefined ? project.ownIfNew : [],
+    ...createsApplication || forgeable === undefined ? ownIfNew : [],
   ];
   const granted = {
     allowed: [...new Set([...given, ...remembered.flatMap(keysOf)])],
@@ -126,6 +130,35 @@ export function consentParagraph({ reaches }: Consent, { hasPathRows = false } =
 /** Returns the value of `--grant` that allows a reach. */
 export function grantName(reach: Reach): string {
   return `${reach.kind}:${shownName(reach)}`;
+}
+
+/**
+ * Reports whether a workload could have chosen the application's name by renaming the project's directory. If it could at the first
+ * deployment, the stored consent names the application, and the answer stays the same.
+ */
+async function mayHaveForgedName(
+  project: Project,
+  { stored, ...inquiry }: Inquiry & { stored: StoredConsent },
+): Promise<boolean> {
+  if (project.ownByDirectory.length === 0) return false;
+  if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
+  // Links are remembered without a question, so they do not show that the user knows this directory.
+  if (stored.mounts.length > 0 || stored.allowed.some((key) => !/^(\[")?link /.test(key))) return false;
+  const path = dirname(project.folder);
+  const parent = { path, realPath: path, links: [] };
+  if (!(await Writers.of([parent], inquiry)).wasMounted(parent)) return false;
+  return inquiry.api === undefined || !await isDeployedFrom(project, inquiry.api);
+}
+
+/** Returns the paths whose links were there at root's latest deployment, if that was made by release 0.4.0, which stored neither links nor mounts. */
+async function linksOfOldRelease(
+  paths: readonly ResolvedPath[],
+  { project, stored, api, ...command }: Inquiry & { project: Project; stored: StoredConsent },
+): Promise<ResolvedPath[]> {
+  if (stored.mounts.length > 0 || stored.allowed.includes(CHECKED_OUT)) return [];
+  return api !== undefined && isRootOnNode(command)
+    ? await linkedBeforeDeployment(paths, { project, api })
+    : [];
 }
 
 function doubtAbout(written: ResolvedPath | undefined, { isUnknown }: Writers): string | undefined {
@@ -190,27 +223,4 @@ function keysOf(reach: Reach): string[] {
 
 function keyOf({ kind, name }: Pick<Reach, "kind" | "name">): string {
   return `${kind} ${name}`;
-}
-
-/** Returns the applications, volumes and networks among `ownIfNew` that the cluster has already. */
-async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
-  if (ownIfNew.length === 0) return [];
-  const { VolumeService } = await import("../../../../proto/gen/hypercore/v1/volume_pb.ts");
-  const fail = api.failure("Cannot find out whether the application's name is in use");
-  const { states } = await api.client(ClusterService).list({}).catch(fail);
-  const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
-    sourceRequest?.networks ?? []
-  );
-  // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
-  const { volumes } = await api.client(VolumeService).list({}).catch((error) =>
-    ConnectError.from(error).code === Code.PermissionDenied ? { volumes: [] } : fail(error)
-  );
-  const found: Reach[] = [];
-  for (const each of ownIfNew) {
-    const exists = each.kind === "application"
-      ? await findApplication(api, each.name) !== undefined
-      : (each.kind === "volume" ? volumes.map(({ name }) => name) : networks).includes(each.name);
-    if (exists) found.push(each);
-  }
-  return found;
 }

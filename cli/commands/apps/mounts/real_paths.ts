@@ -1,7 +1,9 @@
 /** The paths that services mount from the node on which root deploys: how they are sent, allowed and created. */
 
+import { posix } from "node:path";
 import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
 import { subjectOf } from "../../../../agent/node/root_access.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Contents } from "../../../compose/contents.ts";
 import { MAX_CONTENTS_BYTES } from "../../../compose/limits.ts";
@@ -14,6 +16,7 @@ import { type Bind, bindsOf, isDeployed } from "./binds.ts";
 import { smallContent } from "./content.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
+import { nodePathOf } from "./path_reaches.ts";
 import { rootAccess } from "./root.ts";
 
 /** An entry that the node's allowlist lacks for the application. */
@@ -113,9 +116,24 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
     // A folder that all workloads share keeps the setuid filter that its node has chosen.
     const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: mount.source, access: "rw" });
     const entry = await root.missingEntry({ ...mount, allowsSetuid });
-    if (entry !== undefined) found.set(subjectOf(entry), { entry, source: mount.source });
+    if (entry === undefined) continue;
+    requireReviewed({ entry, source: mount.source }, mounting);
+    found.set(subjectOf(entry), { entry, source: mount.source });
   }
   return [...found.values()];
+}
+
+/** Throws {@linkcode CommandError} if a symbolic link leads an allowance to a path outside the project that the consent does not name. */
+function requireReviewed({ entry, source }: Allowance, { project, action }: Mounting): void {
+  const target = subjectOf(entry);
+  if (target === posix.resolve("/", source) || (project.ownsFolder && isWithin(target, project.folder))) {
+    return;
+  }
+  if (project.reaches.some((each) => nodePathOf(each) === source && each.targets?.includes(target))) return;
+  throw new CommandError(printable(
+    `${action}: a symbolic link leads the mount of ${source} to ${target}; if you want that, mount that path itself`,
+    Infinity,
+  ));
 }
 
 /** Stores allowances, which no token can use before the deployment. Returns a function that withdraws them. */

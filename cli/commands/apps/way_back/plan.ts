@@ -8,14 +8,17 @@ import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { resolvePath } from "../../../compose/project_path.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { grantConsent } from "../consent/mod.ts";
+import { type Consent, consentParagraph, reviewConsent } from "../consent/review.ts";
 import { hasBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { LABEL } from "../docker/network_barrier.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
+import { hostMountsOf } from "../mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../mounts/shared_volumes.ts";
-import { insist } from "../question.ts";
+import { insist, textOf } from "../question.ts";
 import { requireStopped } from "./docker_project.ts";
 import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
 import { planImages, type ReturnedImage } from "./images.ts";
@@ -250,8 +253,26 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
   const [first] = plans;
   const { members } = await first.api.client(ClusterAdminService).members({});
   const text = formatLines([...plans.flatMap(planLines), ...strayEntries(members, first)]);
-  const paragraphs = [{ text, needsConsent: /^!/m.test(text), isOnce: true }];
-  if (!await grantConsent([], { ...first, paragraphs })) await first.io.err(text);
+  const consents = await Promise.all(plans.map(consentForDocker));
+  const paragraphs = [
+    ...consents.map((each) => consentParagraph(each)).filter(({ needsConsent }) => needsConsent),
+    { text, needsConsent: /^!/m.test(text) },
+  ].map((each) => ({ ...each, isOnce: true }));
+  if (!await grantConsent(consents, { ...first, paragraphs })) await first.io.err(textOf(paragraphs));
+}
+
+/** Returns the consent that the files need, because Docker builds and creates what they describe. It holds for this command only. */
+async function consentForDocker(plan: Plan): Promise<Consent> {
+  const { project } = plan;
+  const mountedPaths = project.localMounts.map(({ path }) => resolvePath(path));
+  // A deployment stores only the wider access of a path that services mount both ways.
+  const reaches = project.reaches.filter(({ kind, name }) =>
+    kind !== "folder" || !name.endsWith(":ro") ||
+    !project.reaches.some((other) => other.name === name.replace(/:ro$/, ":rw"))
+  );
+  const hostMounts = hostMountsOf({ allowances: [] }, { ...plan, services: [] });
+  const consent = await reviewConsent({ ...project, reaches, mountedPaths }, { ...plan, hostMounts });
+  return { ...consent, granted: undefined };
 }
 
 function planLines(

@@ -1,0 +1,89 @@
+/** What the cluster knows about the earlier deployments of a project, where the user's stored consent does not tell. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import type { ResolvedPath } from "../../../compose/project_path.ts";
+import type { Reach } from "../../../compose/types.ts";
+import type { ProjectKey } from "./state.ts";
+
+const ACTION = "Cannot find out whether the application's name is in use";
+/** Codes of a call that the token may not make, that the node lacks, or that finds no such application. */
+const UNANSWERED = [Code.PermissionDenied, Code.Unimplemented, Code.NotFound];
+
+/** Returns the applications, volumes and networks among `ownIfNew` that the cluster has already, and all secrets. */
+export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
+  if (ownIfNew.length === 0) return [];
+  const { VolumeService } = await import("../../../../proto/gen/hypercore/v1/volume_pb.ts");
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(ACTION));
+  const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
+    sourceRequest?.networks ?? []
+  );
+  // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
+  const listed = await answerOf(api.client(VolumeService).list({}), api);
+  const volumes = listed?.volumes.map(({ name }) => name) ?? [];
+  const found: Reach[] = [];
+  for (const each of ownIfNew) {
+    const exists = each.kind === "application"
+      ? await isNameInUse(each.name, { volumes, api })
+      : each.kind === "secret" || (each.kind === "volume" ? volumes : networks).includes(each.name);
+    if (exists) found.push(each);
+  }
+  return found;
+}
+
+/** Reports whether the project's directory is the application's home, or the source of its current revision. */
+export async function isDeployedFrom({ folder, application }: ProjectKey, api: Api): Promise<boolean> {
+  if (await hasHomeAt({ folder, application }, api)) return true;
+  if (await findApplication(api, application.name) === undefined) return false;
+  const stored = await api.client(AppService).getProject({ application: application.name })
+    .catch(() => undefined); // the owner is then asked
+  return stored?.project?.folder === folder;
+}
+
+/** Returns the paths whose symbolic links are all older than root's latest deployment from the project's directory. */
+export async function linkedBeforeDeployment(
+  paths: readonly ResolvedPath[],
+  { project, api }: { project: ProjectKey; api: Api },
+): Promise<ResolvedPath[]> {
+  if (paths.length === 0 || !await hasHomeAt(project, api)) return [];
+  const { revisions = [] } = await findApplication(api, project.application.name) ?? {};
+  const deployedAtMs = Number(revisions.find(({ cause }) => /^(deploy|up)\b/.test(cause))?.createdAtMs ?? 0);
+  return paths.filter(({ links }) => links.every((link) => changedAtMs(link) < deployedAtMs));
+}
+
+/** The name of an application that is down stays in use while it has data, which `restore` and `remove --purge` would reach. */
+async function isNameInUse(
+  application: string,
+  { volumes, api }: { volumes: readonly string[]; api: Api },
+): Promise<boolean> {
+  if (volumes.some((name) => name.startsWith(`${application}_`) || name.startsWith(`${application}.`))) {
+    return true;
+  }
+  if (await findApplication(api, application) !== undefined) return true;
+  const inventory = await answerOf(api.client(AppService).getInventory({ application }), api);
+  return inventory !== undefined && inventory.volumes.length > 0;
+}
+
+async function hasHomeAt({ folder, application }: ProjectKey, api: Api): Promise<boolean> {
+  const known = await answerOf(api.client(AppService).getFolders({ application: application.name }), api);
+  const home = known?.folders?.home;
+  return home?.folder === folder && home.nodeId === known?.nodeId;
+}
+
+/** Returns the time of a link's last status change, which no workload can set back, and which a renaming updates too. */
+function changedAtMs(link: string): number {
+  try {
+    return Deno.lstatSync(link).ctime?.getTime() ?? Infinity;
+  } catch {
+    return Infinity; // it was removed just now
+  }
+}
+
+function answerOf<T>(call: Promise<T>, api: Api): Promise<T | undefined> {
+  return call.catch((error) =>
+    UNANSWERED.includes(ConnectError.from(error).code) ? undefined : api.failure(ACTION)(error)
+  );
+}
