@@ -7,12 +7,7 @@ import type { ClientOptions } from "../../../options/mod.ts";
 import { NotePrinter } from "../notes.ts";
 import { buildImage } from "../prepare.ts";
 import { BuildInputs } from "./build_inputs.ts";
-
-/** Prints its Dockerfile, its secret and two files of its context, and follows links wherever the kernel lets it. */
-const BUILDER = /* sh */ `#!/bin/sh
-cat "$3" "\${5#*src=}" "$8/file"
-cat "$8/link/file" 2>/dev/null || readlink "$8/link"
-`;
+import { BUILDER } from "./testing.ts";
 
 Deno.test("a builder gets the inputs that were checked, and cannot leave its context", async () => {
   await using stack = new AsyncDisposableStack();
