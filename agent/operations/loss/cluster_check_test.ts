@@ -28,6 +28,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     probed: { set() {} },
     apps: { names: new Set() },
     homes: { nodes: () => [], former: () => [] },
+    inventory: { down: () => new Map() },
     appHomes: { absences: () => [], of: () => undefined },
     appStates: { list: () => [] },
     core: { list: () => [] },

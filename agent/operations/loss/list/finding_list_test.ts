@@ -34,6 +34,7 @@ function site() {
     config: {},
     snapshots: { take, addBackups: () => Promise.resolve() },
     homes: { nodes: () => [], former: () => [] },
+    inventory: { down: () => new Map() },
     appStates: { list: () => [shop] },
     core: { list: () => [] },
     certificates: { statuses: () => [] },
