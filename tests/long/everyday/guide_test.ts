@@ -5,6 +5,7 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { endsWithTime } from "../../../runtime/volumes/names.ts";
 import { TestLan } from "../../support/lan.ts";
 import { until } from "../../support/until.ts";
 import { ADDRESS, type SiteMachines, untilProtected } from "../../e2e/site/machines.ts";
@@ -26,6 +27,8 @@ const STEPS: Record<string, (reader: Reader) => Promise<void>> = {
   "the commands in place of docker's own work, also from another folder": replaceDocker,
   "a changed setting is in force": changeSetting,
   "a new tag runs, and rollback returns to the old one": updateTag,
+  "a restore undoes an update that has migrated the data": undoUpdate,
+  "a restore undoes a mistaken down -v": undoDownWithVolumes,
   "pull takes the newer image of a tag": pullImage,
   "PostgreSQL 17 refuses the files of 15, which then runs again": changeOnlyTag,
   "the way back from a failed upgrade leads to all rows under 15": failUpgrade,
@@ -85,6 +88,34 @@ async function updateTag(reader: Reader): Promise<void> {
   await run(reader, "grep site:1.5 compose.yaml; sed -i s/site:1.5/site:1.4/ compose.yaml");
 }
 
+async function undoUpdate(reader: Reader): Promise<void> {
+  const time = backupTime(await follow(reader, "in case the new version"));
+  await edit(reader, "site:1.5");
+  await follow(reader, "with the new tag");
+  await run(reader, "hypercore exec db psql -U shop -c 'alter table orders rename to purchases'");
+  const output = await restore(reader, { part: "starts the old version", time });
+  assert.match(output, /^web stays stopped/m);
+  assert.equal(await page(reader), "1.4 Winter sale");
+  await assertOrders(reader, { version: 15, count: 1000 });
+  await run(reader, "hypercore acknowledge");
+}
+
+async function undoDownWithVolumes(reader: Reader): Promise<void> {
+  for (const mistake of ["hypercore down -v", "hypercore down -v; hypercore up"]) {
+    const time = backupTime(await run(reader, "hypercore backup"));
+    assert.match(await run(reader, mistake), /deleted volume site_data\b/);
+    await restore(reader, { part: "lists all volumes", time });
+    assert.equal(await page(reader), "1.4 Winter sale");
+    await assertOrders(reader, { version: 15, count: 1000 });
+    const volume = (await volumesOn(reader.site.agents[0])).find(({ name, node }) =>
+      name === "site_data" && node
+    )!;
+    assert.deepEqual(volume.copies!.map(({ state }) => state), ["in sync", "in sync"]);
+    await untilBackedUp(reader, "site_data");
+    await run(reader, "hypercore acknowledge");
+  }
+}
+
 async function pullImage(reader: Reader): Promise<void> {
   assert.doesNotMatch(await run(reader, "hypercore exec db env"), /PATCHED/);
   await follow(reader, "pull db");
@@ -111,8 +142,6 @@ async function failUpgrade(reader: Reader): Promise<void> {
   await follow(reader, "cp compose.yaml.15 compose.yaml");
   await assertOrders(reader, { version: 15, count: 1000 });
   assert.equal(await page(reader), "1.4 Winter sale");
-  // Otherwise two volumes with backups would have had this name, and their removal would need ids.
-  await run(reader, "hypercore volume remove --backups site_data17");
 }
 
 async function upgrade(reader: Reader): Promise<void> {
@@ -126,7 +155,9 @@ async function upgrade(reader: Reader): Promise<void> {
   await follow(reader, "rm dump.sql");
   await assertOrders(reader, { version: 17, count: 1001 });
   assert.equal(await page(reader), "1.4 Winter sale");
-  const volumes = (await volumesOn(reader.site.agents[0])).filter(({ node }) => node);
+  const volumes = (await volumesOn(reader.site.agents[0])).filter(({ name, node }) =>
+    node && !endsWithTime(name)
+  );
   assert.deepEqual(
     volumes.map(({ name, copies = [] }) => `${name}: ${copies.map(({ state }) => state)}`).sort(),
     ["site.srv.site--node: in sync,in sync", "site_data17: in sync,in sync"],
@@ -169,9 +200,13 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
 
 async function removeProject(reader: Reader): Promise<void> {
   const { guide, site } = reader;
-  // One shell runs them, because the project's folder is gone after the first block.
-  const blocks = ["rmdir", "remove --backups", "docker compose"].map((part) => guide.block(part));
-  await run(reader, blocks.join(""));
+  const purge = guide.block("remove --purge").replace("--purge", "--purge --yes");
+  assert.match(
+    await run(reader, `${purge}cd; hypercore token remove ci`),
+    /^The application "site" is deleted\.$/m,
+  );
+  assert.deepEqual(await volumesOn(site.agents[0]), []);
+  assert.doesNotMatch((await site.agents[0].cli(["check", "--all"])).out, /site/);
   await untilProtected(site.agents, 0);
   for (const agent of site.agents) {
     await until(`${agent.name} has nothing of the project`, async () => {
@@ -190,6 +225,16 @@ async function removeProject(reader: Reader): Promise<void> {
 /** Runs the block of the guide that contains `part`. Returns its output. */
 function follow(reader: Reader, part: string): Promise<string> {
   return run(reader, reader.guide.block(part));
+}
+
+/** Runs the block of the guide that contains `part`, with the time of a backup. `--yes` stands for the reader's answer. */
+function restore(reader: Reader, { part, time }: { part: string; time: string }): Promise<string> {
+  return run(reader, reader.guide.block(part).replace(/--at \S+/, `--at ${time} --yes`));
+}
+
+/** Returns the time that `hypercore backup` has printed. */
+function backupTime(output: string): string {
+  return /^\d\S+Z(?=:)/m.exec(output)![0];
 }
 
 /** Runs a script as root in the project's folder. Each command must succeed. Returns the output. */
@@ -220,7 +265,7 @@ async function replicaOf({ site }: Reader, service: string) {
 async function untilBackedUp({ site }: Reader, volume: string): Promise<void> {
   await until(`${volume} has a backup`, async () => {
     const volumes = await volumesOn(site.agents[0]);
-    return volumes.some(({ name, backups = [] }) => name === volume && backups.length > 0);
+    return volumes.some(({ name, node, backups = [] }) => name === volume && node && backups.length > 0);
   });
 }
 
