@@ -101,9 +101,14 @@ async function undoUpdate(reader: Reader): Promise<void> {
 }
 
 async function undoDownWithVolumes(reader: Reader): Promise<void> {
-  for (const mistake of ["hypercore down -v", "hypercore down -v; hypercore up"]) {
+  for (const startsEmpty of [false, true]) {
     const time = backupTime(await run(reader, "hypercore backup"));
-    assert.match(await run(reader, mistake), /deleted volume site_data\b/);
+    assert.match(await run(reader, "hypercore down -v"), /deleted volume site_data\b/);
+    assert.match(
+      (await reader.site.run("hypercore up")).err,
+      /was deleted.*"hypercore restore site" brings that back/,
+    );
+    if (startsEmpty) await run(reader, "hypercore up --no-from-docker");
     await restore(reader, { part: "lists all volumes", time });
     assert.equal(await page(reader), "1.4 Winter sale");
     await assertOrders(reader, { version: 15, count: 1000 });
@@ -202,7 +207,7 @@ async function removeProject(reader: Reader): Promise<void> {
   const { guide, site } = reader;
   const purge = guide.block("remove --purge").replace("--purge", "--purge --yes");
   assert.match(
-    await run(reader, `${purge}cd; hypercore token remove ci`),
+    await run(reader, `${purge}cd /; hypercore token remove ci`),
     /^The application "site" is deleted\.$/m,
   );
   assert.deepEqual(await volumesOn(site.agents[0]), []);

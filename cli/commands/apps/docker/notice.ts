@@ -1,6 +1,7 @@
 /** Keeps a project, or a service that is added to it, from starting empty while Docker has its data. */
 
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
@@ -20,6 +21,8 @@ interface Finding {
   text: string;
   /** How to take it along. */
   command: string;
+  /** What that command does with the data; "takes it along" by default. */
+  effect?: string;
   /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
   startedAtMs?: number;
   /** Docker's volumes: the name that each would have in the cluster, and the directory with its files. */
@@ -56,16 +59,17 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     };
   });
   if (found === undefined) return;
-  const finding = isDeployed
-    ? await leftInDocker(found.copies.filter(({ volume }) => added.includes(volume)), deployment)
-    : await comparedWithCluster(found, deployment);
+  const copies = isDeployed ? found.copies.filter(({ volume }) => added.includes(volume)) : found.copies;
+  const finding = await withNewerBackups({ ...found, copies }, deployment) ??
+    await (isDeployed ? leftInDocker(copies, deployment) : comparedWithCluster(found, deployment));
   if (finding === undefined) return;
   if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
   const text = printable(finding.text, Infinity);
-  const ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
+  const { effect = "takes it along" } = finding;
+  const ways = `${finding.command} ${effect}, and --no-from-docker starts without it`;
   if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
   if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
-  await io.err(`${text}; ${finding.command} takes it along.\n`);
+  await io.err(`${text}; ${finding.command} ${effect}.\n`);
   if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
 }
 
@@ -142,6 +146,29 @@ async function searchDisk(
       formatLines([`warning: Docker may have data of this project, which only root can find out: ${reason}`]),
     );
   }
+}
+
+/**
+ * Returns a finding that advises a restore, if the volumes that the cluster lacks were deleted, as by `down -v`, and have backups that
+ * are newer than Docker's data. Returns undefined otherwise.
+ */
+async function withNewerBackups(found: Finding, { project, api }: Deployment): Promise<Finding | undefined> {
+  const { copies, startedAtMs = 0 } = found;
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure("Cannot list the volumes"));
+  const missing = copies.map(({ volume }) => volume).filter((copy) =>
+    !volumes.some(({ name, node }) => name === copy && node !== "")
+  );
+  const hasNewerBackup = (copy: string) =>
+    volumes.some(({ name, backups }) => name === copy && backups.some(({ atMs }) => atMs > startedAtMs));
+  if (missing.length === 0 || !missing.every(hasNewerBackup)) return undefined;
+  return {
+    ...found,
+    text: `the data of ${
+      missing.join(", ")
+    } was deleted. Docker has only an older state of it, but a backup has a newer one`,
+    command: `"hypercore restore ${project.application.name}"`,
+    effect: "brings that back",
+  };
 }
 
 /** Returns a finding unless the cluster has all volumes of the project, and they are newer than Docker's last start of it. */
