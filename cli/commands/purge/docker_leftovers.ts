@@ -53,10 +53,11 @@ export async function findDockerLeftovers(
     if (deleted.includes(container)) leftovers.containers.push({ id: container.Id, name });
     else leftovers.kept.push({ what: `container ${name}`, reason: projectReason ?? NOT_MIGRATED });
   }
+  // A token can add any name to `copiedVolumes`, so Docker's own state must tie the volume to the project.
   const isOfProject = (volume: DockerVolume) =>
     normalizedName(labelOf(volume, "project") ?? "") === application ||
-    migration?.copiedVolumes.includes(volume.Name) ||
-    (isAnonymous(volume) && containers.some(({ Mounts }) => Mounts.some(({ Name }) => Name === volume.Name)));
+    ((isAnonymous(volume) || migration?.copiedVolumes.includes(volume.Name)) &&
+      containers.some(({ Mounts }) => Mounts.some(({ Name }) => Name === volume.Name)));
   for (const volume of state.volumes.filter(isOfProject)) {
     const reason = projectReason ??
       await reasonToKeep(volume, { migration: migration!, deleted, all: state.containers });

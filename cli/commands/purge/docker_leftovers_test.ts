@@ -65,6 +65,14 @@ const CASES: [name: string, change: (docker: Migrated) => unknown, deleted: stri
     ["shop-db-1"],
   ],
   [
+    "keeps another project's volume that the application's record names as copied",
+    (docker) => {
+      docker.volumes.push(dockerVolume("wiki_data", { project: "wiki", Mountpoint: docker.directory }));
+      docker.migration!.copiedVolumes.push("wiki_data");
+    },
+    ["shop-db-1", "shop_data"],
+  ],
+  [
     "keeps a volume that the migration did not copy",
     (docker) => docker.volumes.push({ ...docker.data, Name: "shop_other" }),
     ["shop-db-1", "shop_data"],
