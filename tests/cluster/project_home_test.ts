@@ -3,6 +3,8 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -156,6 +158,105 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     const job = (await cli("run -d --yes -v ~/withdrawn:/marker web", copy)).trim();
     await refused(`exec -T ${job} true`, /root's latest deployment does not mount it/, operator);
     await cli("down", copy);
+  });
+
+  await step("no token keeps a withdrawn directory by a rollback during root's rollout", async () => {
+    const race = { folder: "race" };
+    write("race", { volumes: [`${dir}/withdrawn:/marker:ro`] });
+    await cli("up -d --yes --no-in-place", race);
+    write("race", {});
+    const [starting, mayStart] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+    node.engine.onStep = () => {
+      starting.resolve();
+      return mayStart.promise;
+    };
+    const rollout = cli("deploy --yes --no-in-place", race);
+    try {
+      await Promise.race([starting.promise, rollout]);
+      const headers = { authorization: `Bearer ${operator.token}` };
+      const rollback = clientOf(node, AppService).rollback({ application: "race", revision: 1n }, {
+        headers,
+      });
+      await assert.rejects(rollback[Symbol.asyncIterator]().next(), /web:\/marker mounts more/);
+    } finally {
+      node.engine.onStep = undefined;
+      mayStart.resolve();
+      await Promise.allSettled([rollout]);
+    }
+    await rollout;
+    await cli("down", race);
+  });
+
+  await step("no token plants an origin that would redirect a mount of root's next deploy", async () => {
+    const managed = "wiki.srv.wiki--node";
+    const origin = { kind: "docker", volume: "planted_data", dockerVolume: "shop_data" };
+    const declared = { service: "web", volume: "planted_data" };
+    for (
+      const sources of [
+        { copies: [{ ...origin, isShared: true }] },
+        { copies: [{ ...origin, volume: managed }] },
+        { declared: [{ ...declared, mount: { type: "volume", source: managed, target: "/a" } }] },
+        { declared: [{ ...declared, mount: { type: "bind", source: "~/shop", target: "/a" } }] },
+      ]
+    ) {
+      const planted = { ...application("planted"), sources };
+      assert.match(await call("AppService/Deploy", { ...operator, application: planted }), /only root/);
+    }
+  });
+
+  await step("no token begins a copy for an application with a home, or cancels root's", async () => {
+    const apps = clientOf(node, AppService);
+    const life = new AbortController();
+    const begin = (application: string, { token, ...copy }: Record<"token" | "kind" | "volume", string>) =>
+      apps.beginCopy({ application, sources: { copies: [copy] } }, {
+        headers: { authorization: `Bearer ${token}` },
+        signal: life.signal,
+      })[Symbol.asyncIterator]();
+    const managed = { kind: "node", volume: "first.srv.first--node" };
+    const copying = begin("first", { token: ROOT, ...managed });
+    const { copyId } = (await copying.next()).value;
+    const ended = copying.next().catch(() => {});
+    try {
+      const cancel = { ...operator, application: "first", sources: { copyId, copies: [managed] } };
+      assert.match(await call("AppService/CancelCopy", cancel), /only root/);
+      await assert.rejects(
+        begin("shop", { ...operator, kind: "docker", volume: "shop_new" }).next(),
+        /its home is/,
+      );
+    } finally {
+      life.abort();
+      await ended;
+    }
+  });
+
+  await step("a purge frees the name of a project for tokens only if root runs it", async () => {
+    const gone = { folder: "gone" };
+    write("gone", data);
+    await cli("up -d", gone);
+    await cli("down", gone);
+    const deploy = () => call("AppService/Deploy", { ...operator, application: application("gone") });
+    await cli("remove --purge --yes gone", admin);
+    assert.match(await deploy(), /its home is/);
+    await cli("remove --purge --yes gone");
+    const bind = { type: "bind", source: "~/gone/data", target: "/data" };
+    assert.match(
+      await call("AppService/Deploy", { ...admin, application: application("gone", bind) }),
+      /mounts more/,
+    );
+    write("gone", {});
+    await cli("up -d", { ...gone, ...operator });
+  });
+
+  await step("no token claims an application for a workload or job", async () => {
+    const replica = { application: "shop", service: "web", slot: 1 };
+    const forged = { imageRef: "web:1", replica };
+    const job = { name: "gone", services: [{ name: "web", template: forged }] };
+    assert.match(await call("AppService/Run", { ...operator, application: job }), /or a replica/);
+    const cluster = clientOf(node, ClusterService);
+    const headers = { authorization: `Bearer ${operator.token}` };
+    for (const request of [forged, { imageRef: "web:1", job: { application: "shop" } }]) {
+      await assert.rejects(cluster.spawn(request, { headers }), /invalid_argument/);
+    }
   });
 
   await step("no token copies a folder, not even one that root has mounted before", async () => {

@@ -7,7 +7,7 @@
 import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { clientName } from "../../rpc/principal.ts";
+import { clientName, principalOf } from "../../rpc/principal.ts";
 import { fetchCurrentRecords } from "./current_records.ts";
 import { Purge, type PurgeOptions } from "./purge.ts";
 
@@ -21,7 +21,12 @@ export function openPurge(options: PurgeOptions): Feature {
           return {};
         },
         purge: async (request, context) => ({
-          problems: await new Purge(request, { ...options, by: clientName(context), signal: context.signal })
+          problems: await new Purge(request, {
+            ...options,
+            by: clientName(context),
+            client: principalOf(context),
+            signal: context.signal,
+          })
             .run(),
         }),
       },

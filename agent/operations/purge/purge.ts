@@ -13,7 +13,7 @@ import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { OnBehalf } from "../../rpc/principal.ts";
+import { isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import { checkAppName, refusal } from "../../scheduling/apps/check_application.ts";
 import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
@@ -46,13 +46,15 @@ export interface PurgeOptions extends RecordSources {
   deleteOffsite: DeleteApplication;
 }
 
+type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
+
 /** One call of `PurgeService.Purge`. The records that tell what the application owns are deleted last, so the call can be repeated. */
 export class Purge {
   readonly #request: PurgeRequest;
-  readonly #options: PurgeOptions & OnBehalf & { signal: AbortSignal };
+  readonly #options: PurgeOptions & Call;
   readonly #problems: string[] = [];
 
-  constructor(request: PurgeRequest, options: PurgeOptions & OnBehalf & { signal: AbortSignal }) {
+  constructor(request: PurgeRequest, options: PurgeOptions & Call) {
     this.#request = request;
     this.#options = options;
   }
@@ -211,6 +213,8 @@ export class Purge {
     const migration = inventory.migration(application);
     await store.putFolders(application, {
       ...withoutDeployment(stored),
+      // Otherwise a token could take root's application: by a purge that deletes nothing, and then a deployment.
+      home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared }),
       // Without this field, the record of the home node would be taken for a migration by version 0.4.0.
       dockerMigration: hasDocker
@@ -244,7 +248,6 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     ...stored,
     excluded: [],
     wantsCopies: false,
-    home: undefined,
     trustsTokens: false,
     rootMounts: [],
     // The nodes still allow the paths to an application with this name.

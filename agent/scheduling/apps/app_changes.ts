@@ -89,8 +89,14 @@ import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { Preflight } from "./preflight.ts";
-import { ProjectGuard, requireRoot } from "./home/project_guard.ts";
-import { type Author, checkAuthor, checkReleases } from "./home/token_changes.ts";
+import { ProjectGuard } from "./home/project_guard.ts";
+import {
+  type Author,
+  checkAuthor,
+  checkReleases,
+  checkTokenSources,
+  requireRoot,
+} from "./home/token_changes.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
 import { withHomeTies } from "./home/staying_services.ts";
@@ -242,6 +248,7 @@ export class AppChanges {
       declaredCopies: service.template!.volumeCopies,
     }));
     checkCopies(copies);
+    checkTokenSources(application.sources, { client: options.client, action });
     checkProject(application.project, action);
     checkImages(application, action);
     parseBackup(backup);

@@ -278,6 +278,11 @@ export class AppStore
     return this.#current(name).flatMap(({ services }) => services);
   }
 
+  /** Returns the services of the desired revision or, if its rollout has failed, of the serving revision. */
+  desiredReleases(name: string): ServiceRelease[] {
+    return this.#current(name).at(0)?.services ?? [];
+  }
+
   /** Reports whether an application, or one of its services, has asked for more than one copy. */
   hasCopies(name: string): boolean {
     if (!this.#hasCopies.has(name)) {

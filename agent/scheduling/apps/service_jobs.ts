@@ -40,7 +40,7 @@ import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import { nameOf } from "./origins/present_data.ts";
 import { ProjectGuard } from "./home/project_guard.ts";
-import { checkAuthor } from "./home/token_changes.ts";
+import { checkAuthor, checkTokenSources } from "./home/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home/staying_services.ts";
@@ -96,6 +96,7 @@ export class ServiceJobs {
       services: [...before.filter((each) => each.name !== given.name), lasting],
     }, action);
     checkImages(application, action);
+    checkTokenSources(application.sources, { client: options.client, action });
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const guarded = await this.#guard(application, { ...options, action });
     const keyed = withKeyedNames({ ...application, services: guarded.services }, {

@@ -19,6 +19,7 @@ import {
 } from "../../../spec/home/project_home.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
+import { requireRoot } from "./token_changes.ts";
 import { checkMountRole, checkMounts, isOfNode } from "./token_mounts.ts";
 
 export interface ProjectGuardOptions {
@@ -161,9 +162,4 @@ function nodeMounts(
     return template!.mounts.filter((mount) => isOfNode(mount, folders))
       .map((mount) => create(ServiceMountSchema, { service, mount }));
   });
-}
-
-/** Throws `denied` unless a client is root on this node. */
-export function requireRoot(client: Principal | undefined, action: string): void {
-  if (!isRoot(client)) throw refusal(action, "denied", "only root on the node can do that, and no token");
 }

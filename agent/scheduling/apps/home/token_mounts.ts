@@ -1,6 +1,6 @@
 /**
  * Keeps tokens out of covered folders, and out of the projects whose files root runs. Paths are compared by their text, whatever their node
- * is. See docs/trust.md.
+ * is, unless root's deployment has tied them to the home node. See docs/trust.md.
  */
 
 import { posix } from "node:path";
@@ -46,7 +46,9 @@ export function checkMounts(
     const excess = template!.mounts.find((mount) =>
       // Any other path could be a link to one that is still allowed.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
-      !granted.some((each) => isGrantedBy(mount, { granted: each, folders }))
+      !granted.some((each) =>
+        isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })
+      )
     ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
     const subject = mountName({ service: name, target: excess.target });
@@ -161,4 +163,11 @@ function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boo
 function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   const path = realPathOf(mount, folders);
   return path !== undefined && path === realPathOf(granted, folders) && (mount.readOnly || !granted.readOnly);
+}
+
+/** Reports whether a mount is on the node on which root has mounted its path. A former home node still allows that path. */
+function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
+  // Without a home node, tokens define the services themselves, and their mounts name no node.
+  if (folders.home === undefined || mount.type !== "bind") return true;
+  return granted.home === "" || mount.home === granted.home;
 }

@@ -10,19 +10,20 @@ import {
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../../cluster/state/locks.ts";
-import type { OnBehalf } from "../../../rpc/principal.ts";
+import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import type { WorkloadCalls } from "../app_controller.ts";
 import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { checkAppName, refusal } from "../check_application.ts";
+import { checkAuthor, checkTokenSources } from "../home/token_changes.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
 
 export interface OriginCopiesOptions extends AppFoldersOptions {
   nodeId: string;
-  store: AppFoldersOptions["store"] & Pick<AppStore, "putFolders">;
+  store: AppFoldersOptions["store"] & Pick<AppStore, "putFolders" | "record">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -30,7 +31,7 @@ export interface OriginCopiesOptions extends AppFoldersOptions {
   newId: () => string;
 }
 
-type Call = OnBehalf & { signal: AbortSignal };
+type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
 
 /**
  * Records which volumes a client is about to fill. Each import is atomic, but a client can die between two, and an original can change
@@ -49,7 +50,9 @@ export class OriginCopies {
     const { locks, volumeRecords, newId } = this.#options;
     const { application } = request;
     const { signal } = call;
-    const { action, sources } = this.#accept(request);
+    const { action, sources } = this.#accept(request, call);
+    // The check under the application's lock is the reliable one. This one keeps a rejected client from taking the lock of the copy.
+    this.#checkAuthor(application, { ...call, action });
     const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
@@ -59,6 +62,7 @@ export class OriginCopies {
     // The stream of a client that has died is not read to its end.
     const released = (signal.aborted ? Promise.resolve() : once(signal, "abort")).then(() => lock.release());
     await this.#update(application, { ...call, action }, async (before) => {
+      this.#checkAuthor(application, { ...call, action });
       const isNew = (volume: string) =>
         before.origins.find((each) => each.volume === volume)?.isIncomplete ??
           volumeRecords.holders(volume).length === 0;
@@ -78,8 +82,9 @@ export class OriginCopies {
 
   /** See `AppService.CancelCopy`. */
   async cancel(request: CopyRequest, call: Call): Promise<void> {
-    const { action, sources } = this.#accept(request);
+    const { action, sources } = this.#accept(request, call);
     await this.#update(request.application, { ...call, action }, async (before) => {
+      this.#checkAuthor(request.application, { ...call, action });
       if (sources.copyId === "" || before.copyId !== sources.copyId) return undefined;
       return { ...before, origins: await this.#discard(before, { ...call, sources, action }), copyId: "" };
     });
@@ -99,11 +104,17 @@ export class OriginCopies {
     });
   }
 
-  #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest) {
+  #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest, { client }: Call) {
     const action = `deploy "${application.slice(0, 64)}"`;
     checkAppName(application, action);
     checkSources(sources, { application, action });
+    checkTokenSources(sources, { client, action });
     return { action, sources };
+  }
+
+  /** Copies belong to a deployment, so only a client that may deploy the application may begin or cancel them. */
+  #checkAuthor(application: string, { client, action }: Call & { action: string }): void {
+    checkAuthor(application, { store: this.#options.store, client, action, definesServices: true });
   }
 
   async #update(
