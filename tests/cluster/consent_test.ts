@@ -267,6 +267,13 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     assert.ok(!allowed().includes("app:hostile:~/private"));
   });
 
+  await step("a link that changes during the planning gets no other target allowed", async () => {
+    const each = compose("each", { volumes: [`${dir}/moving:/x`], deploy: { mode: "global" } });
+    let count = 0;
+    const world = { ...root, onCall: () => link("moving", `target-${count++}`) };
+    assert.match(await cli(`up ${each} --yes`, { world, code: 1 }), /link leads the mount of ~\/moving to/);
+  });
+
   await step("a workload cannot choose the name of another application", async () => {
     const data = [{ volumes: ["d:/d"] }, { volumes: { d: {} } }] as const;
     await cli(`up ${compose("billing", ...data)}`);

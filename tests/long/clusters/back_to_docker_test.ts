@@ -8,7 +8,8 @@ import { DockerProject } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
-const BACK = "hypercore down --to-docker --yes";
+/** The blog migrates from a checkout, which has no consent yet to the network of the other project. */
+const BACK = "hypercore down --to-docker --yes --grant network:gate_edge";
 const BLOG = `
 services:
   web: { ${BOX}, networks: [edge], ports: ["8091:8080"], volumes: ["./uploads:/www", "rows:/rows"] }

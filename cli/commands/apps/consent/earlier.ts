@@ -76,7 +76,9 @@ async function hasHomeAt({ folder, application }: ProjectKey, api: Api): Promise
 /** Returns the time of a link's last status change, which no workload can set back, and which a renaming updates too. */
 function changedAtMs(link: string): number {
   try {
-    return Deno.lstatSync(link).ctime?.getTime() ?? Infinity;
+    const { ctime, mtime } = Deno.lstatSync(link);
+    // Deno rounds `ctime` down to whole seconds.
+    return Math.max(ctime?.getTime() ?? Infinity, mtime?.getTime() ?? 0);
   } catch {
     return Infinity; // it was removed just now
   }
