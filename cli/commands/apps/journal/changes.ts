@@ -49,6 +49,11 @@ export interface Departure {
   /** The flags that select the project in Docker, and the keys of the services that run there. Version 0.4.0 stored neither. */
   selection?: ProjectOptions;
   services?: string[];
+  /**
+   * Set if the project joins a network of another one that leaves. Compose stores the id of an external network in each container, and the
+   * network gets a new id when its block is lifted. So the start must replace the containers, which keeps their anonymous volumes.
+   */
+  recreates?: boolean;
   destinations: Destination[];
   /** Names of the volumes of its covered folders. */
   released: string[];

@@ -62,7 +62,7 @@ export async function completeDepartures(
     const released = await selectedVolumes({ names: departure.released, slots: [] }, api);
     await removeReleased(released.map(({ name }) => name), leaving);
     const runs = departure.wasRunning &&
-      await startProject(leaving, { except: departure.idleServices, signal });
+      await startProject(leaving, { except: departure.idleServices, recreates: departure.recreates, signal });
     await io.err(
       `${departure.application} has left the cluster, and ${runs ? "runs in Docker" : "does not run"}\n`,
     );

@@ -176,7 +176,7 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
 /** Runs `docker compose up -d` for all services `except` some, by their names in the cluster. Returns false if the machine has no Docker. */
 export async function startProject(
   { options, services, io }: Located,
-  { except, signal }: { except: readonly string[]; signal: AbortSignal },
+  { except, recreates, signal }: { except: readonly string[]; recreates?: boolean; signal: AbortSignal },
 ): Promise<boolean> {
   const engine = DockerEngine.find(io);
   if (engine === undefined) return false;
@@ -184,7 +184,8 @@ export async function startProject(
   const keys = services ??
     (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
   const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
-  await engine.compose([...flags, "up", "--detach", KEEP_IMAGES, "--", ...wanted], signal);
+  const up = ["up", "--detach", KEEP_IMAGES, ...recreates ? ["--force-recreate"] : []];
+  await engine.compose([...flags, ...up, "--", ...wanted], signal);
   return true;
 }
 

@@ -41,7 +41,7 @@ import {
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { returnImages } from "./images.ts";
 import type { SelectedProject } from "./leaving.ts";
-import { type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
+import { joins, type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
 import { awaitFreePorts } from "./ports.ts";
 import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selection.ts";
 
@@ -226,6 +226,7 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
         projectDirectory,
       },
       services: compose?.started,
+      recreates: projects.some((other) => joins(writing, other)),
       destinations,
       released: copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination.volume),
       wasRunning: running.length > 0 && state?.status !== "stopped",
@@ -281,7 +282,7 @@ async function undo(projects: readonly Writing[], run: Run): Promise<void> {
   );
 }
 
-async function report({ destinations, released }: Departure, writing: Writing): Promise<void> {
+async function report({ destinations, released, recreates }: Departure, writing: Writing): Promise<void> {
   const { application, known, inventory, compose, node, volumes, together, io } = writing;
   const written = new Set([
     ...destinations.map(({ volume }) => volume),
@@ -310,6 +311,9 @@ async function report({ destinations, released }: Departure, writing: Writing): 
       ]
       : [],
   ]));
-  const command = startCommand(writing, { changesDirectory: released.length > 0 || together.length > 1 });
+  const command = startCommand(writing, {
+    changesDirectory: released.length > 0 || together.length > 1,
+    recreates,
+  });
   await io.out(formatLines([`${application} has left the cluster; start it with "${command}"`]));
 }

@@ -81,10 +81,6 @@ export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
  * cannot start without its networks, but all volumes exist by then.
  */
 function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
-  const joins = (user: SelectedProject, owner: SelectedProject) =>
-    networksOf(user, { isExternal: true }).some((name) =>
-      networksOf(owner, { isExternal: false }).includes(name)
-    );
   const mounts = (user: SelectedProject, owner: SelectedProject) =>
     mountsOfOthers(user).some(({ shared }) => shared.application === owner.project.application.name);
   const left = [...projects];
@@ -97,6 +93,12 @@ function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
     ordered.push(...left.splice(left.indexOf(next), 1));
   }
   return ordered;
+}
+
+/** Reports whether a project's services join a network that another project creates. */
+export function joins(user: SelectedProject, owner: SelectedProject): boolean {
+  const created = networksOf(owner, { isExternal: false });
+  return networksOf(user, { isExternal: true }).some((name) => created.includes(name));
 }
 
 /** Returns the names of the networks that the services join which are to run in Docker. */

@@ -118,7 +118,7 @@ export function usedVolumes(
 /** Returns the shell command that starts a project once it has left the cluster. */
 export function startCommand(
   { compose, options, io }: SelectedProject,
-  { changesDirectory }: { changesDirectory: boolean },
+  { changesDirectory, recreates }: { changesDirectory: boolean; recreates?: boolean },
 ): string {
   const { files, projectName, projectDirectory, profiles, envFiles } = composeInput(options, io);
   const listed = io.env("COMPOSE_FILE")?.split(io.env("COMPOSE_PATH_SEPARATOR") || ":") ?? [];
@@ -132,6 +132,7 @@ export function startCommand(
     ...flags("--env-file", envFiles),
     ...flags("--profile", profiles),
     ...hasDocker ? ["up", "-d"] : ["up"],
+    ...recreates ? ["--force-recreate"] : [],
     ...compose?.namesServices ? compose.started : [],
   ];
   const quoted = (word: string) => /^[\w./-]+$/.test(word) ? word : shellWord(word);
