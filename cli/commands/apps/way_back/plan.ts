@@ -155,8 +155,19 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   requireReadable(leaving);
   await requireOwnVolumes(leaving);
   const images = await planImages(leaving);
-  await requireStopped([...covered, ...filled], leaving);
+  await requireStopped([...covered, ...filled], leaving).catch((cause) => {
+    if (covered.length > 0 || !isMigratedBack(leaving)) throw cause;
+    throw new Error("it has been migrated back already, and Docker runs it. Nothing is left to do", {
+      cause,
+    });
+  });
   return { ...leaving, covered, filled, images };
+}
+
+/** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
+function isMigratedBack({ state, volumes, inventory }: Leaving): boolean {
+  const isOutdated = (name: string) => inventory.some((each) => each.name === name && each.isOutdated);
+  return state === undefined && volumes.length > 0 && volumes.every(({ name }) => isOutdated(name));
 }
 
 /** Returns the names of the volumes that other applications have returned to Docker, or return in this run. Throws if one still has to. */
