@@ -285,8 +285,8 @@ function describing(
     volumes,
     origins: stored.origins.filter(({ volume }) => hasDocker || isDescribed(volume)),
     outdated: Object.fromEntries(Object.entries(stored.outdated).filter(([name]) => isDescribed(name))),
-    claims: declaredVolumeIds.length + externalVolumes.length > 0
-      ? create(AppClaimsSchema, { declaredVolumeIds, externalVolumes })
+    claims: declaredVolumeIds.length + externalVolumes.length + uncleared.length > 0
+      ? create(AppClaimsSchema, { declaredVolumeIds, externalVolumes, convertedPaths: uncleared })
       : undefined,
   };
 }

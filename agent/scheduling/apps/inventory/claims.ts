@@ -5,10 +5,16 @@
  * @module
  */
 import { create } from "@bufbuild/protobuf";
-import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { type AppClaims, AppClaimsSchema } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import type { AppFolders, AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppClaims,
+  AppClaimsSchema,
+  type HostPath,
+  HostPathSchema,
+} from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { isNamedAfter } from "../../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
+import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";
@@ -43,6 +49,7 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
     externalVolumes: [...external].sort(),
     declaredVolumeIds: declared.map(({ id }) => id).sort(),
     secrets: foreignNames(application, secrets),
+    convertedPaths: convertedPathsOf(store.folders(application)),
   });
 }
 
@@ -52,8 +59,16 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
   const existing = new Set(sources.volumeRecords.registers().map(({ name }) => name));
   const volumes = claims.volumes.filter((name) => existing.has(name));
   const externalVolumes = claims.externalVolumes.filter((name) => existing.has(name));
-  if (volumes.length + externalVolumes.length + claims.secrets.length === 0) return undefined;
-  return { ...claims, volumes, externalVolumes };
+  const convertedPaths = claims.convertedPaths.slice(-MAX_FOLDERS);
+  const count = volumes.length + externalVolumes.length + claims.secrets.length + convertedPaths.length;
+  return count === 0 ? undefined : { ...claims, volumes, externalVolumes, convertedPaths };
+}
+
+/** Returns the paths that are or have been managed directories by an application's record, oldest first. */
+export function convertedPathsOf({ claims, volumes }: AppFolders): HostPath[] {
+  const all = [...claims?.convertedPaths ?? [], ...volumes];
+  const unique = new Map(all.map(({ node, path }) => [`${node}:${path}`, { node, path }]));
+  return Array.from(unique.values(), (each) => create(HostPathSchema, each));
 }
 
 function secretsOf(services: readonly Service[]): string[] {

@@ -10,6 +10,7 @@ import {
   DockerMigrationSchema,
   type DockerRemains,
   DockerRemainsSchema,
+  type HostPath,
   type Inventory,
   type InventoryNode,
   InventoryNodeSchema,
@@ -34,7 +35,7 @@ import type { ScheduleRecords } from "../../cron/schedule_records.ts";
 import type { FolderRecords } from "../../placement/folder_records.ts";
 import type { AppStore } from "../app_store.ts";
 import type { AppVolumes } from "../app_volumes.ts";
-import { claimsOf, type ClaimSources } from "./claims.ts";
+import { claimsOf, type ClaimSources, convertedPathsOf } from "./claims.ts";
 import { isScheduleOf, OtherUsers, type UserSources } from "./other_users.ts";
 
 export interface AppInventoryOptions {
@@ -237,17 +238,16 @@ export class AppInventory {
     });
   }
 
-  #convertedPaths(application: string): { node: string; path: string }[] {
+  #convertedPaths(application: string): HostPath[] {
     const { store, enrolled } = this.#options;
     const byName = Map.groupBy(enrolled.everyone, ({ name }) => name);
     const isLost = (node: string) => byName.get(node)?.every(({ id }) => enrolled.isDenied(id));
-    const ofOthers = [...store.allFolders()].flatMap(([name, { volumes }]) =>
-      name === application ? [] : volumes
+    const ofOthers = [...store.allFolders()].flatMap(([name, folders]) =>
+      name === application ? [] : convertedPathsOf(folders)
     );
-    return store.folders(application).volumes
+    return convertedPathsOf(store.folders(application))
       .filter(({ node }) => !isLost(node))
-      .filter(({ node, path }) => !ofOthers.some((other) => other.node === node && other.path === path))
-      .map(({ node, path }) => ({ node, path }));
+      .filter(({ node, path }) => !ofOthers.some((other) => other.node === node && other.path === path));
   }
 
   #plainDirectories(application: string, managed: readonly ManagedDirectory[]) {

@@ -251,6 +251,16 @@ Deno.test("an application uses the managed directory in which its project is", (
   assert.deepEqual(records.lines("shop"), [`${volume}, unused, application "blog"`]);
 });
 
+Deno.test("a converted path stays in the inventory after its volume has gone", () => {
+  const records = new Records();
+  const volumes = [{ node: "n1", path: "/srv/shop", volume: "shop.srv.shop--node" }];
+  records.folders.set("shop", create(AppFoldersSchema, { volumes }));
+  records.down("shop");
+
+  assert.deepEqual(records.folders.get("shop")!.volumes, []);
+  assert.deepEqual(records.inventory.of("shop").convertedPaths.map(({ path }) => path), ["/srv/shop"]);
+});
+
 Deno.test("the inventory has no converted paths on a lost node", () => {
   const records = new Records();
   const volumes = ["n1", "n9"].map((node) => ({ node, path: "/srv/shop" }));

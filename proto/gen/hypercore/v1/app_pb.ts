@@ -214,7 +214,7 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   pending?: PendingFolders | undefined;
 
   /**
-   * Absent if the application has no such volumes or secrets.
+   * Absent if the application has no such volumes, secrets or paths.
    *
    * @generated from field: hypercore.v1.AppClaims claims = 60;
    */
