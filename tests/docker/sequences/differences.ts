@@ -39,7 +39,8 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
     /^(= web +keep|~ web +(scale|update +depends_on))/m.test(output.hypercore) &&
     docker["web data"] === hypercore["web data"],
 }, {
-  text: "`up` refuses a new service that would write the data of a running orphan",
+  text:
+    "`up` refuses a new service that would write the data of a running orphan, also in a directory that was renamed",
   explains: (_key, { docker, output }) =>
     output.hypercore.includes("would write to the volume") &&
     Object.keys(docker).filter((key) => /^worker\d* runs$/.test(key)).length > 1,
