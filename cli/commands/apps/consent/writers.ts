@@ -51,7 +51,11 @@ export class Writers {
     const paths = Array.from(all, (path) => ({ path, fileId: fileIdOf(path) }));
     const onNode = paths.length === 0 ? [] : await writersOnNode(paths, inquiry);
     const managed = coveredFolders().map(({ path }) => ({ path, fileId: "", hasUnknownWriters: true }));
-    const imported = [...managed, ...readCheckouts(inquiry.io)];
+    const { io } = inquiry;
+    const checkouts = [checkoutsFile(io), checkoutsFileOfSudoUser(io)].flatMap((file) =>
+      readCheckouts(file, io)
+    );
+    const imported = [...managed, ...checkouts];
     const entries = paths.map((each, index) => {
       const found = onNode?.[index] ?? UNKNOWN;
       const hasUnknownWriters = found.hasUnknownWriters || writersOf(each, imported).hasUnknownWriters;
@@ -120,7 +124,7 @@ export async function recordCheckout(
     if (dataAccess(options.dataDir) === "open") {
       await new WriteHistory(options.dataDir).add([entry, ...mounted]);
     } else if (file !== undefined) {
-      await io.writePrivateFile(file, JSON.stringify([...readCheckouts(io), entry]));
+      await io.writePrivateFile(file, JSON.stringify([...readCheckouts(file, io), entry]));
     } else throw new Error("HOME is not set");
   } catch (cause) {
     const text =
@@ -161,8 +165,7 @@ function dataAccess(dataDir: string): "absent" | "open" | "closed" {
   }
 }
 
-function readCheckouts(io: Io): WritablePath[] {
-  const file = checkoutsFile(io);
+function readCheckouts(file: string | undefined, io: Io): WritablePath[] {
   try {
     return file === undefined ? [] : JSON.parse(io.readTextFile(file));
   } catch (error) {
@@ -177,6 +180,15 @@ function readCheckouts(io: Io): WritablePath[] {
 function checkoutsFile(io: Io): string | undefined {
   const state = stateFolder(io);
   return state && `${state}/checkouts.json`;
+}
+
+/** A user may check a project out, and then deploy it with sudo, which changes HOME. The entries can only make a command stricter. */
+function checkoutsFileOfSudoUser(io: Io): string | undefined {
+  const user = io.env("SUDO_USER");
+  if (!user) return undefined;
+  const accounts = io.readTextFile("/etc/passwd").split("\n").map((line) => line.split(":"));
+  const home = accounts.find(([name]) => name === user)?.at(5);
+  return home && `${home}/.local/state/hypercore/checkouts.json`;
 }
 
 /** Returns an absolute path and the directories above it, from the inside out. */

@@ -53,3 +53,18 @@ Deno.test("every path counts as writable on a node whose history cannot be read"
   assert.equal((await judge(`${dir}/file`, { path: "/a" })).couldWrite, true);
   assert.equal((await judge(`${dir}/absent`, { path: "/a" })).couldWrite, false);
 });
+
+Deno.test("root knows the checkouts of the user who has run sudo", async () => {
+  const files: Record<string, string> = {
+    "/etc/passwd": "root:x:0:0::/root:/bin/sh\nowner:x:1000:1000::/home/owner:/bin/sh\n",
+    "/home/owner/.local/state/hypercore/checkouts.json":
+      '[{"path":"/a","fileId":"","hasUnknownWriters":true}]',
+  };
+  const io = fake<Io>({
+    env: (name: string) => name === "SUDO_USER" ? "owner" : undefined,
+    readTextFile: (path: string) => files[path],
+  });
+  const paths = ["/a/compose.yaml", "/b/compose.yaml"].map((path) => ({ path, realPath: path, links: [] }));
+  const writers = await Writers.of(paths, { options: fake<ClientOptions>({ dataDir: "/absent" }), io });
+  assert.deepEqual(paths.map((each) => writers.couldWrite(each)), [true, false]);
+});
