@@ -69,7 +69,7 @@ const OPERATE = words(`
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   LogService/Read
   MirrorService/Compare MirrorService/Set
-  CoverService/Settle
+  CoverService/Settle CoverService/FindWriters
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
