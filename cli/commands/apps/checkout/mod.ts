@@ -10,11 +10,14 @@ import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/proj
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { nameOfFolder } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
 import { exitCode } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { grantConsent } from "../consent/mod.ts";
+import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
 import { requireClosedFolder } from "../mounts/home.ts";
 import { isRootOnNode } from "../mounts/root.ts";
@@ -46,6 +49,8 @@ export async function checkout(
     : undefined;
   const lines = await bringFiles(stored, { home, checkout });
   await recordCheckout(home?.folder ?? folder, { ...checkout, folders: home?.record });
+  const project = { folder: home?.folder ?? realPath(folder), application: { name: application } };
+  await grantConsent([await checkoutConsent(project, io)], { paragraphs: [], options: {}, action, io });
   if (isNewHome) await root.addProject(home.folder);
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;

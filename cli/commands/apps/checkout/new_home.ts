@@ -18,8 +18,6 @@ import { MOVING, readOperations, showProgress } from "../../../client/operations
 import { enteredFolder } from "../../../compose/covered_folders.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import { grantConsent } from "../consent/mod.ts";
-import { checkoutConsent } from "../consent/review.ts";
 import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts";
 import { lacksFiles } from "../mounts/left_files.ts";
 import type { Checkout } from "./stored_files.ts";
@@ -100,8 +98,6 @@ export async function takeHome(
   // Mirrors may have to take over many volumes.
   const call = { ...interrupt.callOptions, timeoutMs: 0 };
   await api.client(AppService).getProject({ application, homeFolder: folder }, call).catch(fail);
-  const consent = await checkoutConsent({ folder, application: { name: application } }, checkout.io);
-  await grantConsent([consent], { paragraphs: [], options: {}, action, io: checkout.io });
   for (const { path, isShared } of mounts) {
     // As in Docker, only root gets to the files of a volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
