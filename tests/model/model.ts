@@ -51,6 +51,8 @@ export interface Model {
   /** The deployed services. With `unknown`, both a running and a stopped service are right. */
   services: Partial<Record<Role, "running" | "stopped" | "unknown">>;
   data: Data;
+  /** Whether the migration has left the volume of `mail` in Docker, because its profile was not active. */
+  isMailInDocker: boolean;
   points: RestorePoint[];
 }
 
@@ -104,7 +106,8 @@ function restoreOf(index: number): Command {
 function removalOf(role: Role): Command {
   return {
     weight: 3,
-    isPossible: (model) => isInCluster(model) && !model.services[role] && model.data[role] !== undefined,
+    isPossible: (model) =>
+      isInCluster(model) && !model.services[role] && dataInCluster(model)[role] !== undefined,
     apply: ({ data }) => void delete data[role],
     needsQuiet: true,
   };
@@ -212,8 +215,9 @@ const TABLE = {
   "backup": {
     weight: 16,
     isPossible: (model) => isDeployed(model) && model.setup !== "plain" && model.points.length < 2,
-    apply({ data, file, deployed, points }) {
-      points.push(structuredClone({ data, file, version: deployed.version }));
+    apply(model) {
+      const { file, deployed, points } = model;
+      points.push(structuredClone({ data: dataInCluster(model), file, version: deployed.version }));
     },
     needsQuiet: true,
     syncs: 80,
@@ -231,7 +235,8 @@ const TABLE = {
   "remove-mail-volume": removalOf("mail"),
   "purge": {
     weight: 1,
-    isPossible: ({ place }) => place !== "nowhere",
+    // Whether a purge deletes a volume that only Docker has depends on its containers, which the model does not know.
+    isPossible: ({ place, isMailInDocker }) => place !== "nowhere" && !isMailInDocker,
     apply: purge,
     needsQuiet: true,
     syncs: 30,
@@ -265,6 +270,7 @@ export function newModel(setup: Setup): Model {
     isUpdated: false,
     services: {},
     data: {},
+    isMailInDocker: false,
     points: [],
   };
 }
@@ -291,7 +297,13 @@ function up(model: Model): void {
 function fromDocker(model: Model): void {
   model.place = "cluster";
   if (model.services.mail !== "running") delete model.services.mail;
+  model.isMailInDocker = model.services.mail === undefined && model.data.mail !== undefined;
   start(model, ["db", "web"]);
+}
+
+function dataInCluster({ data, isMailInDocker }: Model): Data {
+  const { mail: _, ...withoutMail } = data;
+  return isMailInDocker ? withoutMail : data;
 }
 
 /** Starts services as the Compose file defines them. */
@@ -300,6 +312,7 @@ function start(model: Model, roles: readonly Role[]): void {
   model.isUpdated = false;
   for (const role of roles) {
     model.services[role] = "running";
+    if (role === "mail") model.isMailInDocker = false;
     open(model, role);
   }
 }

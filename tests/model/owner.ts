@@ -343,6 +343,8 @@ export class Owner {
     const text = advice.kind === "flag" ? advice.flag : advice.kind === "command" ? advice.line : "";
     const imported = /volume import \w+_(\w+)/.exec(text)?.[1];
     if (imported !== undefined) return this.model.data[imported === "mail" ? "mail" : "db"] !== undefined;
+    // This owner has deleted the volume on purpose.
+    if (text.startsWith("hypercore restore") && this.model.data.db === undefined) return false;
     if (text.includes("volume remove") && this.model.place !== "docker") return false;
     return !text.includes(this.model.place === "docker" ? "--no-from-docker" : "--from-docker");
   }
