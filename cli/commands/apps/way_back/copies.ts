@@ -6,11 +6,16 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { retry } from "../../../../runtime/lib/retry.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Leaving } from "./leaving.ts";
 
 type Copying = Pick<Leaving, "known" | "root" | "api" | "io"> & { application: string; signal: AbortSignal };
+
+/** How often the start of an export is tried, and the pause between two attempts in milliseconds. */
+const EXPORT_ATTEMPTS = 30;
+const EXPORT_PAUSE_MS = 500;
 
 /** Returns the copies that are still to be installed, and adds them to `held`. Docker may have written to the others since. */
 export async function openCopies(
@@ -125,10 +130,26 @@ function announce({ destination }: PlainCopy, io: Leaving["io"]): Promise<void> 
   return io.err(formatLines([`copying the files for ${destination.path}`]));
 }
 
+/** Yields the archive of a volume. Its node rejects the export while it is still removing the last replica, or ending a backup. */
 async function* archiveOf(
   { volume: name }: Destination,
-  { api, signal }: Copying,
+  { api, io, signal }: Copying,
 ): AsyncGenerator<Uint8Array> {
-  const archive = api.client(VolumeService).export({ name }, { signal, timeoutMs: 0 });
-  for await (const { data } of archive) yield data;
+  const begin = async () => {
+    const parts = api.client(VolumeService).export({ name }, { signal, timeoutMs: 0 })
+      [Symbol.asyncIterator]();
+    return { parts, first: await parts.next() };
+  };
+  try {
+    const { parts, first } = await retry(begin, {
+      isRetryable: (error) => ConnectError.from(error).code === Code.FailedPrecondition,
+      maxAttempts: EXPORT_ATTEMPTS,
+      pause: () => io.sleep(EXPORT_PAUSE_MS, signal),
+    });
+    for (let part = first; !part.done; part = await parts.next()) yield part.value.data;
+  } catch (cause) {
+    // For any other class of error, tar's complaint about the incomplete archive would be reported instead.
+    const reason = `${ConnectError.from(cause).rawMessage}; run this command again`;
+    throw new RuntimeError("failed", reason, { cause });
+  }
 }
