@@ -1,5 +1,6 @@
 /** Keeps a project, or a service that is added to it, from starting empty while Docker has its data. */
 
+import { dirname } from "node:path";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
@@ -59,7 +60,10 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     };
   });
   if (found === undefined) return;
-  const copies = isDeployed ? found.copies.filter(({ volume }) => added.includes(volume)) : found.copies;
+  // A new volume that replaces a migrated one, as for an upgrade of a database, has another key than the volume in Docker.
+  const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
+    added.includes(volume) && dirname(path).endsWith(volume.slice(application.name.length));
+  const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;
   const finding = await withNewerBackups({ ...found, copies }, deployment) ??
     await (isDeployed ? leftInDocker(copies, deployment) : comparedWithCluster(found, deployment));
   if (finding === undefined) return;
