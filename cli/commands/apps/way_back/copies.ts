@@ -13,9 +13,9 @@ import type { Leaving } from "./leaving.ts";
 
 type Copying = Pick<Leaving, "known" | "root" | "api" | "io"> & { application: string; signal: AbortSignal };
 
-/** How often the start of an export is tried, and the pause between two attempts in milliseconds. */
-const EXPORT_ATTEMPTS = 30;
-const EXPORT_PAUSE_MS = 500;
+/** How often a call about a volume that is still in use is tried, and the pause between two attempts in milliseconds. */
+const ATTEMPTS = 30;
+const PAUSE_MS = 500;
 
 /** Returns the copies that are still to be installed, and adds them to `held`. Docker may have written to the others since. */
 export async function openCopies(
@@ -105,9 +105,10 @@ export async function installCopies(
 }
 
 /** Removes the volumes of folders that are plain again, which a shell that is still in one would go on reading. Reports what fails. */
-export async function removeReleased(names: readonly string[], { api, io }: Copying): Promise<void> {
+export async function removeReleased(names: readonly string[], { api, io, signal }: Copying): Promise<void> {
   for (const name of names) {
-    await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch((error) =>
+    const remove = () => api.client(VolumeService).remove({ name }, { timeoutMs: 0 });
+    await whenUnused(remove, { io, signal }).catch((error) =>
       io.err(
         formatLines([
           `warning: ${reasonOf(error)}; later, "hypercore volume remove ${name}" deletes that outdated copy`,
@@ -130,7 +131,15 @@ function announce({ destination }: PlainCopy, io: Leaving["io"]): Promise<void> 
   return io.err(formatLines([`copying the files for ${destination.path}`]));
 }
 
-/** Yields the archive of a volume. Its node rejects the export while it is still removing the last replica, or ending a backup. */
+/** Repeats a call about a volume, whose node rejects it while it is still removing the last replica, or ending a move or a backup. */
+function whenUnused<T>(call: () => Promise<T>, { io, signal }: Pick<Copying, "io" | "signal">): Promise<T> {
+  return retry(call, {
+    isRetryable: (error) => ConnectError.from(error).code === Code.FailedPrecondition,
+    maxAttempts: ATTEMPTS,
+    pause: () => io.sleep(PAUSE_MS, signal),
+  });
+}
+
 async function* archiveOf(
   { volume: name }: Destination,
   { api, io, signal }: Copying,
@@ -141,11 +150,7 @@ async function* archiveOf(
     return { parts, first: await parts.next() };
   };
   try {
-    const { parts, first } = await retry(begin, {
-      isRetryable: (error) => ConnectError.from(error).code === Code.FailedPrecondition,
-      maxAttempts: EXPORT_ATTEMPTS,
-      pause: () => io.sleep(EXPORT_PAUSE_MS, signal),
-    });
+    const { parts, first } = await whenUnused(begin, { io, signal });
     for (let part = first; !part.done; part = await parts.next()) yield part.value.data;
   } catch (cause) {
     // For any other class of error, tar's complaint about the incomplete archive would be reported instead.
