@@ -248,7 +248,9 @@ const TABLE = {
   // The owner runs `checkout` and `up` on another node while the home node is dead.
   "home-dies": {
     weight: 3,
-    isPossible: (model) => model.setup === "mirrored" && (isDown(model) || isRunning(model)),
+    // Creating a mirrored volume takes three reachable nodes, so the database's volume must exist.
+    isPossible: (model) =>
+      model.setup === "mirrored" && model.data.db !== undefined && (isDown(model) || isRunning(model)),
     apply(model) {
       up(model);
       forgetRevisions(model);
