@@ -951,7 +951,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ClientPorts": "The ports from port to last_port.",
   "hypercore.v1.ClientPorts.protocol": "\"tcp\" or \"udp\".",
   "hypercore.v1.FirewallBlock": "A base chain of another program that drops a connection which the node needs.",
-  "hypercore.v1.FirewallBlock.need": "As in ProbeResult.",
+  "hypercore.v1.FirewallBlock.need": "As in ProbeResult, or \"internet\" or \"lan\" for a published port that is closed to the visitors from there.",
   "hypercore.v1.FirewallBlock.protocol": "\"tcp\", \"udp\" or \"icmp\", and the server's ports; zero for all.",
   "hypercore.v1.FirewallBlock.is_server": "Whether the client is on another machine.",
   "hypercore.v1.FirewallBlock.certainty": "\"all\" if it drops them for all addresses, \"some\" if for one of the examples, \"possible\" if that depends on something unknown.",

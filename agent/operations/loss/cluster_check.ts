@@ -38,6 +38,7 @@ import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
+import { isForVisitors } from "../../../runtime/network/firewall/visitors.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
@@ -236,7 +237,7 @@ export class ClusterCheck {
     ]);
     const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
     const firewalls = sample.flatMap((node) =>
-      firewallFindings(node, ({ certainty }) => certainty === "all")
+      firewallFindings(node, (block) => block.certainty === "all" || isForVisitors(block))
     );
     return [
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
@@ -486,8 +487,9 @@ export class ClusterCheck {
   ): Promise<void> {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
     const published = publishedPorts(snapshot.workloads);
-    const isQuick = !failures?.length;
     const isPressing = failures === undefined;
+    // No probe comes from a visitor's address, so only the sets of addresses tell who reaches a published port.
+    const isQuick = isPressing || failures.length + published.length === 0;
     await Promise.all(nodes.map(async (node) => {
       const partners = (failures ?? []).flatMap(({ from, to }) =>
         from === node ? to : to === node ? from : []

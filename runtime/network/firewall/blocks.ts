@@ -1,6 +1,7 @@
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type BaseChain, type Fate, fateIn, type Packet } from "./chains.ts";
 import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
+import { visitOf, visitorsOf } from "./visitors.ts";
 
 /** How sure it is that a chain drops a connection, the least first: perhaps; for some real addresses; for all. */
 export const CERTAINTIES = ["possible", "some", "all"] as const;
@@ -25,25 +26,47 @@ export interface Firewall {
   chains: readonly BaseChain[];
   /** Content of /etc/nftables.conf; empty if it is missing. */
   nftablesConf: string;
+  /** Names of the interfaces with a default route for IPv4, by which visitors from the internet arrive; none if absent. */
+  uplinks?: readonly string[];
 }
 
 /** Returns what the firewall of a node drops, or may drop. */
-export function blocksOf({ chains, nftablesConf }: Firewall, site: Site): Block[] {
-  const filtering = chains.filter(mayDrop);
-  const blocks = connectionsOf(site).flatMap((connection) =>
-    filtering.flatMap((base) =>
-      dropsOf(connection, base).map(({ packet, fate, certainty }): Block => {
-        const { need, protocol, port, lastPort, client } = connection;
-        const { tool, family, table, name: chain, hook } = base;
-        return {
-          ...{ need, protocol, port, lastPort, isServer: isServer(client), certainty },
-          ...{ tool, family, table, chain, hook, opening: openingOf(packet) },
-          ...managerOf(base, { fate, nftablesConf }),
-        };
-      })
-    )
+export function blocksOf(firewall: Firewall, site: Site): Block[] {
+  const filters = { ...firewall, chains: firewall.chains.filter(mayDrop) };
+  const general = connectionsOf(site).flatMap((connection) => blocksOfConnection(connection, filters));
+  const visitors = visitorsOf(site.interfaces, firewall.uplinks);
+  const partial = site.ports.filter(({ need }) => need === "published").flatMap((ports) => {
+    const closed = general.filter(({ need, certainty, protocol, port }) =>
+      need === "published" && certainty === "all" && protocol === ports.protocol && port === ports.port
+    );
+    return visitors.flatMap((visitor) => blocksOfVisit(visitOf(visitor, ports), filters))
+      .filter((block) => !closed.some((each) => chainKey(each) === chainKey(block)));
+  });
+  return [...new Map([...general, ...partial].map((block) => [JSON.stringify(block), block])).values()];
+}
+
+/** Returns the chains that surely drop the connection of one visitor. Their certainty is `some`, since other visitors may pass. */
+export function blocksOfVisit(visit: Connection, firewall: Firewall): Block[] {
+  return blocksOfConnection(visit, firewall).filter(({ certainty }) => certainty === "all")
+    .map((block) => ({ ...block, certainty: "some" }));
+}
+
+function blocksOfConnection(connection: Connection, { chains, nftablesConf }: Firewall): Block[] {
+  const { need, protocol, port, lastPort, client } = connection;
+  return chains.flatMap((base) =>
+    dropsOf(connection, base).map(({ packet, fate, certainty }): Block => {
+      const { tool, family, table, name: chain, hook } = base;
+      return {
+        ...{ need, protocol, port, lastPort, isServer: isServer(client), certainty },
+        ...{ tool, family, table, chain, hook, opening: openingOf(packet) },
+        ...managerOf(base, { fate, nftablesConf }),
+      };
+    })
   );
-  return [...new Map(blocks.map((block) => [JSON.stringify(block), block])).values()];
+}
+
+function chainKey({ tool, family, table, chain }: Block): string {
+  return `${tool} ${family} ${table} ${chain}`;
 }
 
 /** Returns the packets of a connection that a chain may drop. */

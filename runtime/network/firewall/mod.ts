@@ -1,7 +1,7 @@
 /**
  * Finds out what the firewalls of other programs drop of a node's traffic. Never changes them (docs/explanations/network.md).
- * nft_listing.ts and iptables_listing.ts read their rules, needs.ts lists the traffic, and blocks.ts sends it through chains.ts on
- * paper. advice.ts words the result, and the commands that open the firewall.
+ * nft_listing.ts and iptables_listing.ts read their rules, needs.ts and visitors.ts list the traffic, and blocks.ts sends it through
+ * chains.ts on paper. advice.ts words the result, and the commands that open the firewall.
  */
 
 import { type RunCommand, runCommand } from "../../lib/command.ts";
@@ -33,11 +33,12 @@ export interface ReadOptions {
 export async function readFirewall(
   { isQuick = false, run = runCommand, log = silentLog }: ReadOptions = {},
 ): Promise<Firewall> {
-  const [listed, legacy, nftablesConf = ""] = await Promise.all([
+  const [listed, legacy, nftablesConf = "", routes] = await Promise.all([
     // Not the whole ruleset, because the agent's own tables grow with the cluster.
     output(run, "nft", "-j", "list", "chains"),
     iptablesChains({ run, log }, { tool: "iptables-legacy", families: ["ip", "ip6"] }),
     readIfExists(NFTABLES_CONF),
+    output(run, "ip", "-4", "route", "show", "default"),
   ]);
   const foreign = listed === ""
     ? []
@@ -52,7 +53,7 @@ export async function readFirewall(
   for (const table of tables.values()) {
     chains.push(...(await nftChains(table, { run, isQuick })).filter(isNative));
   }
-  return { chains, nftablesConf };
+  return { chains, nftablesConf, uplinks: [...new Set(routes.match(/(?<= dev )\S+/g))] };
 }
 
 async function nftChains(

@@ -16,6 +16,12 @@ export const WORKLOAD_NEEDS = {
   resolver: "the node's DNS queries",
 } as const;
 
+/** Where the visitors of a published port come from. A firewall can admit one kind and drop the other. */
+export const VISITOR_NEEDS = {
+  internet: "published, for visitors from the internet",
+  lan: "published, for visitors from the LAN",
+} as const;
+
 /** What a port of a node is needed for. */
 export const PORT_NEEDS = {
   gossip: "gossip",
@@ -23,6 +29,7 @@ export const PORT_NEEDS = {
   tunnel: "the tunnel",
   mirrors: "mirrored volumes",
   published: "published",
+  ...VISITOR_NEEDS,
 } as const;
 
 export type Need = keyof typeof WORKLOAD_NEEDS | keyof typeof PORT_NEEDS;
@@ -36,8 +43,8 @@ export interface Ports {
 
 /** What determines the traffic of a node. All addresses are IP addresses. */
 export interface Site {
-  /** Addresses of the machine's interfaces. */
-  interfaces: readonly { name: string; address: string }[];
+  /** Addresses of the machine's interfaces. `cidr` is the address with the length of its network's prefix. */
+  interfaces: readonly { name: string; address: string; cidr?: string }[];
   /** The address that the node announces; absent if it is not known yet. */
   host?: string;
   /** Gateway of its workloads, and an address that one of them could have; absent if not known yet. */
@@ -96,8 +103,7 @@ export function clusterPorts({ gossip, hop = gossip + 1 }: { gossip: number; hop
 
 /** Returns the connections that the firewall of a node must let through. */
 export function connectionsOf(site: Site): Connection[] {
-  const interfaces = site.interfaces.map(({ name, address }) => ({ name: name.replace(/:.*/, ""), address }))
-    .filter(({ name, address }) => !INNER.test(name) && !address.startsWith("fe80:"));
+  const interfaces = outerInterfaces(site.interfaces);
   // A node that has not chosen its address yet prefers IPv4.
   const host = site.host ?? (interfaces.find(({ address }) => !isIPv6(address)) ? "0.0.0.0" : "::");
   const outward = (["ip", "ip6"] as const).flatMap((family) => {
@@ -125,6 +131,12 @@ export function connectionsOf(site: Site): Connection[] {
     { ...echo, client: gateway, server: remote },
     ...outward,
   ];
+}
+
+/** Returns the addresses at which other machines can reach this one. Removes the labels of aliases from the names. */
+export function outerInterfaces(interfaces: Site["interfaces"]): Site["interfaces"] {
+  return interfaces.map((each) => ({ ...each, name: each.name.replace(/:.*/, "") }))
+    .filter(({ name, address }) => !INNER.test(name) && !address.startsWith("fe80:"));
 }
 
 /** Returns the connections with other machines over one IP version. `site` has only the interfaces that lead there. */

@@ -5,6 +5,7 @@
  */
 import { adviceFor } from "../../../../runtime/network/firewall/advice.ts";
 import { type Block, CERTAINTIES } from "../../../../runtime/network/firewall/blocks.ts";
+import { isForVisitors } from "../../../../runtime/network/firewall/visitors.ts";
 import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
 import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
@@ -16,6 +17,8 @@ const CRITICAL = ["names", "services", "remote", "proxy", "forwarding", "tunnel"
 /** Number of ports that every node probes on its peers. */
 const PORTS_PER_PEER = 3;
 const OTHER_FILTERS = `look for other programs that filter or route its packets, and see its agent's log`;
+/** Ports on one address are not compared with the firewall, so that is how an owner says that a port is not for everybody. */
+const IF_INTENDED = 'if that is intended, publish the port on one address ("ADDRESS:8080:80"); otherwise ';
 
 /** A probe that got no answer. `to` is `from` for a node's own network, and for the outside. */
 export interface Failure {
@@ -51,7 +54,9 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
     ...nodes.flatMap((node) =>
       firewallFindings(
         node,
-        (block) => blamed.has(block) || block.certainty === "all" && !isRefuted(block, node, nodes),
+        (block) =>
+          blamed.has(block) || isForVisitors(block) ||
+          block.certainty === "all" && !isRefuted(block, node, nodes),
       )
     ),
     ...alike.values().map((group) => failureFinding(group, group.flatMap((failure) => causes.get(failure)!))),
@@ -83,7 +88,9 @@ export function firewallFindings(
     text: `${where} ${
       blocks.every(({ certainty }) => certainty === "possible") ? "may drop" : "drops"
     } ${what}`,
-    remedy: `run these commands as root on ${name}${rest && `, and ${rest}`}`,
+    remedy: `${blocks.every(isForVisitors) ? IF_INTENDED : ""}run these commands as root on ${name}${
+      rest && `, and ${rest}`
+    }`,
     commands,
   }));
 }

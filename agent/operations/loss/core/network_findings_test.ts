@@ -69,6 +69,14 @@ Deno.test("without a failed probe, only a chain that surely drops is reported", 
   );
 });
 
+Deno.test("a port that is closed to the internet is reported, although nodes reach it", () => {
+  const closed = block({ need: "internet", port: 443, lastPort: 443, certainty: "some" });
+  assert.match(
+    linesOf(sceneOf({ hasPassed: true, blocks: [closed] })),
+    /^warning firewall n2: .* drops TCP port 443 \(published, for visitors from the internet\)\. if that is intended.*\n.*dport 443 accept/,
+  );
+});
+
 Deno.test("a node that answers on no port is not blamed on the network", () => {
   const scene = new Scene(2), closed = (port: number) => create(ClosedPortSchema, { nodeId: "n2", port });
   scene.set(["n1"], { probe: { closedPorts: [closed(7946)] } });

@@ -240,7 +240,7 @@ export const ReadFirewallResponseSchema: GenMessage<ReadFirewallResponse> = /*@_
  */
 export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   /**
-   * As in ProbeResult.
+   * As in ProbeResult, or "internet" or "lan" for a published port that is closed to the visitors from there.
    *
    * @generated from field: string need = 1;
    */

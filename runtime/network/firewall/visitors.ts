@@ -1,0 +1,74 @@
+/** The clients of published ports that stand for all visitors when a firewall's rules are evaluated. No packet is sent to them. */
+
+import { isIPv4 } from "node:net";
+import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
+import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
+import { isIn } from "./chains.ts";
+import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
+
+/** An ordinary public address. The ranges for documentation would not do, because many firewalls drop them as bogons. */
+const PUBLIC_ADDRESS = "93.104.99.1";
+/** Longest prefix of a network that has addresses for other machines, bits. */
+const MAX_LAN_PREFIX = 30;
+
+/** An IPv4 client on another machine. */
+export interface Visitor {
+  origin: keyof typeof VISITOR_NEEDS;
+  address: string;
+  /** Name of the interface by which the visitor's packets arrive. */
+  via: string;
+  /** The machine's address to which the visitor connects. */
+  destination: string;
+}
+
+/** Returns a visitor from the internet for each of the `uplinks`, and a visitor for each private network of the machine. */
+export function visitorsOf(interfaces: Site["interfaces"], uplinks: readonly string[] = []): Visitor[] {
+  const own = outerInterfaces(interfaces).filter(({ address }) => isIPv4(address));
+  const fromInternet = uplinks.flatMap((via): Visitor[] => {
+    const addresses = own.filter(({ name }) => name === via).map(({ address }) => address);
+    const destination = addresses.find((address) => !isPrivate(address)) ?? addresses.at(0);
+    return destination === undefined
+      ? []
+      : [{ origin: "internet", address: PUBLIC_ADDRESS, via, destination }];
+  });
+  const fromLan = own.flatMap(({ name: via, address: destination, cidr = "" }): Visitor[] => {
+    const prefixBits = Number(cidr.split("/")[1]);
+    const isLan = isPrivate(destination) && prefixBits <= MAX_LAN_PREFIX;
+    return isLan ? [{ origin: "lan", address: neighborOf(destination, prefixBits), via, destination }] : [];
+  });
+  return [...fromInternet, ...fromLan];
+}
+
+/** Returns the connection of a visitor to published ports, as the firewall sees it before they are forwarded. */
+export function visitOf(
+  { origin, address, via, destination }: Visitor,
+  { protocol, port, lastPort }: Ports,
+): Connection {
+  return {
+    need: origin,
+    family: "ip",
+    protocol,
+    port,
+    lastPort,
+    isPublished: false,
+    client: { via: [via], address },
+    server: { address: destination },
+  };
+}
+
+/** Reports whether a block concerns only the visitors from the internet, or only those from the LAN. */
+export function isForVisitors({ need }: { need: string }): boolean {
+  return Object.hasOwn(VISITOR_NEEDS, need);
+}
+
+function isPrivate(address: string): boolean {
+  return PRIVATE_IPV4_NETWORKS.some((network) => isIn(address, network));
+}
+
+/** Returns another address of a network. It is in the middle, because routers at the ends often have rules of their own. */
+function neighborOf(address: string, prefixBits: number): string {
+  const size = 2 ** (32 - prefixBits);
+  const own = ipv4Number(address);
+  const middle = own - own % size + size / 2;
+  return ipv4Text(middle === own ? middle - 1 : middle);
+}

@@ -1,0 +1,90 @@
+import assert from "node:assert/strict";
+import { TestHost } from "../../../tests/support/host.ts";
+import { PortProber } from "../probe/port_prober.ts";
+import { adviceFor, blocksOf, readFirewall, type Site } from "./mod.ts";
+
+const PORT = { protocol: "tcp", port: 8080, lastPort: 8080 };
+const SITE: Site = {
+  interfaces: [
+    { name: "eth0", address: "192.168.7.5", cidr: "192.168.7.5/24" },
+    { name: "tailscale0", address: "100.64.0.5", cidr: "100.64.0.5/32" },
+  ],
+  peers: [],
+  remoteWorkloads: [],
+  nameServers: [],
+  ports: [{ need: "published", ...PORT }],
+};
+
+const input = (rules: string) =>
+  `nft 'table inet filter { set home { type ipv4_addr; flags interval; elements = { 192.168.7.0/24 }; }
+     chain input { type filter hook input priority 0; ${rules}; }; }'`;
+const IPTABLES_DROPS = "iptables-nft -P INPUT DROP; iptables-nft -A INPUT";
+
+/** A script that makes a firewall, and the visitors whom it drops. */
+const FIREWALLS: Record<string, [script: string, dropped: string[]]> = {
+  "open to all": [input("policy drop; tcp dport 8080 accept"), []],
+  "open to a set with the LAN": [input("policy drop; ip saddr @home accept"), ["internet"]],
+  "closed to the LAN": [input("ip saddr 192.168.0.0/16 tcp dport 8080 drop"), ["lan"]],
+  "open to the LAN and a VPN": [
+    `${IPTABLES_DROPS} -s 192.168.7.0/24 -j ACCEPT; iptables-nft -A INPUT -i tailscale0 -j ACCEPT`,
+    ["internet"],
+  ],
+  "open to a VPN": [`${IPTABLES_DROPS} -i tailscale0 -j ACCEPT`, ["internet", "lan"]],
+  "closed to one address": ["iptables-nft -A INPUT -s 198.51.100.66 -j DROP", []],
+};
+
+/** A node behind a router. The router is also the visitor from the LAN, and the visitor from the internet is behind it. */
+async function setUp() {
+  await using stack = new AsyncDisposableStack();
+  const node = stack.use(await TestHost.create());
+  const router = stack.use(await TestHost.create());
+  const outside = stack.use(await TestHost.create());
+  await sh(
+    node,
+    `ip link add eth0 up type veth peer name eth0 netns ${router.name}; ip address add 192.168.7.5/24 dev eth0
+     ip route add default via 192.168.7.1`,
+  );
+  await sh(
+    router,
+    "ip address add 192.168.7.1/24 dev eth0; ip link set eth0 up; sysctl -qw net.ipv4.ip_forward=1",
+  );
+  await outside.connect(router, { address: "198.51.100.7", peerAddress: "198.51.100.1" });
+  const prober = new PortProber();
+  stack.use(prober.within(node.netnsPath, () => Deno.listen({ port: PORT.port })));
+  /** Returns the visitors who cannot connect. Waits long only for those who are expected to pass. */
+  const dropped = async (expected: readonly string[]) => {
+    const visitors = Object.entries({ internet: outside, lan: router });
+    const states = await Promise.all(
+      visitors.map(([origin, { netnsPath }]) =>
+        prober.probe({ host: "192.168.7.5", port: PORT.port }, {
+          netnsPath,
+          timeoutMs: expected.includes(origin) ? 60 : 60_000,
+        })
+      ),
+    );
+    return visitors.filter((_, at) => states[at] !== "open").map(([origin]) => origin);
+  };
+  return Object.assign(stack.move(), { node, prober, dropped });
+}
+
+function sh(host: TestHost, script: string): Promise<unknown> {
+  return host.run("sh", "-ec", script);
+}
+
+Deno.test("the visitors whom a firewall drops are named, and the commands admit them", async (t) => {
+  await using lab = await setUp();
+  const { node, dropped } = lab;
+  const read = async () =>
+    blocksOf(await readFirewall({ run: node.runCommand }), SITE)
+      .filter(({ need }) => need === "internet" || need === "lan");
+  for (const [name, [script, expected]] of Object.entries(FIREWALLS)) {
+    await t.step(name, async () => {
+      await sh(node, `nft flush ruleset; ${script}`);
+      const blocks = await read();
+      assert.deepEqual(blocks.map(({ need }) => need), expected);
+      assert.deepEqual(await dropped(expected), expected);
+      await sh(node, adviceFor(blocks).flatMap(({ commands }) => commands).join("\n"));
+      assert.deepEqual([await dropped([]), await read()], [[], []]);
+    });
+  }
+});
