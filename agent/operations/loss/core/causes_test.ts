@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { AppStateSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { withCauses } from "./causes.ts";
+import { isWrongNow } from "./finding.ts";
 import { downFindings, withDown } from "./down_findings.ts";
 import { lateBackups, ownerFindings, problemsOf } from "./findings.ts";
 import { Scene } from "./testing.ts";
@@ -50,6 +51,15 @@ Deno.test("a dead node is the cause of what it explains, and of nothing else", (
     "copies a < unreachable n2",
     "copies b",
   ]);
+});
+
+Deno.test("the first sync of a mirror raises no alert, and a resync does", () => {
+  const scene = new Scene(3);
+  const volumes = ["first", "again"].map((name) => mirrored(scene, name, { isInSync: false }));
+  volumes[0].register.mirroring!.awaitsFirstMirror = true;
+  scene.run("wiki/db.1", {}, { volumes });
+  const found = problemsOf(scene).map((each) => [each.subject, each.status, isWrongNow(each)]);
+  assert.deepEqual(found, [["first", "warning", false], ["again", "critical", true]]);
 });
 
 Deno.test("the condition of a node that cannot serve is the cause of its effects", () => {

@@ -8,6 +8,7 @@ import {
   copiesOf,
   copyAlarm,
   divergence,
+  isInFirstSync,
   isMirrored,
   minCopiesOf,
   mirrorProblem,
@@ -496,7 +497,16 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         { nodeId },
       ) => nodeId);
     const decision = text === undefined ? undefined : roomDecision(snapshot, volume.register);
-    if (tooFew !== undefined) {
+    if (text !== undefined && isInFirstSync(volume.register, reach)) {
+      found.push({
+        status: "warning",
+        topic: "copies",
+        isForecast: true,
+        subject,
+        text: `it is being copied to its first mirror, and cannot fail over until that is complete`,
+        remedy: `wait; "hypercore volume list" shows the progress`,
+      });
+    } else if (tooFew !== undefined) {
       found.push({
         status: "critical",
         topic: "copies",

@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { abandon, endWait, firstValue, remove } from "../../volumes/core/epochs.ts";
-import { copiesOf, copyAlarm, minCopiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  copyAlarm,
+  isInFirstSync,
+  minCopiesOf,
+  mirrorProblem,
+} from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import {
   type Candidate,
@@ -215,6 +221,17 @@ Deno.test("min_copies spreads in a group, but not to another application's volum
 Deno.test("one copy left is an alarm, two of three are not", () => {
   const alarms = ["bc", "Bc"].map((each) => copyAlarm(amend(A, { wanted: 3 })(volume(each))!, () => "well"));
   assert.deepEqual(alarms.map(Boolean), [true, false]);
+});
+
+Deno.test("only the time before the first mirror is in sync counts as the first sync", () => {
+  const plain = firstValue({ id: "v", name: "v", createdAtMs: 0, holderName: "a", ...A }, []);
+  const converting = setCopies(A, { wanted: 2, requested: 2, sizeBytes: 0 })(plain)!;
+  const alone = beginMirroring(A, 0)(converting)!;
+  const copying = addCopy(alone, { id: "b", nodeId: "b", nodeName: "b" })(alone)!;
+  const resyncing = keepInSync(A, [])(markInSync(A, "b")(copying)!)!;
+  const states = [converting, alone, copying, resyncing].map((each) => isInFirstSync(each, () => "well"));
+  assert.deepEqual(states, [true, false, true, false]);
+  assert.ok(!isInFirstSync(copying, (id) => id === "b" ? "away" : "well"));
 });
 
 Deno.test("continuing with an outdated copy is announced, and keeps the newer one", () => {

@@ -52,7 +52,15 @@ export function setCopies(
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
     const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
-    return amend(primary, { wanted, snapshots, requested, ...sizes, minCopies })(current);
+    const turnsMirrorsOn = wanted > 1 && (current.mirroring ?? PLAIN).wanted === 1;
+    return amend(primary, {
+      wanted,
+      snapshots,
+      requested,
+      ...sizes,
+      minCopies,
+      ...turnsMirrorsOn && { awaitsFirstMirror: true },
+    })(current);
   };
 }
 
@@ -277,6 +285,7 @@ function withCopies(primary: Primary, change: (copies: MirrorCopy[]) => MirrorCo
     if (!isPrimary(primary, current)) return undefined;
     const mirroring = { ...PLAIN, ...current.mirroring, copies: change(copiesOf(current)), isClean: false };
     if (!mirroring.copies.some(({ id }) => isDisputed(current, id))) mirroring.differingBlocks = 0;
+    if (mirroring.copies.filter(({ isInSync }) => isInSync).length > 1) delete mirroring.awaitsFirstMirror;
     return { ...current, epoch: current.epoch + 1, mirroring };
   };
 }

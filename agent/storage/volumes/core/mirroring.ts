@@ -140,6 +140,15 @@ export function mirrorProblem(register: Register, reach: NodeReach): string | un
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }
 
+/** Reports whether a volume that has never had a mirror in sync is being converted, or copied to a live node. */
+export function isInFirstSync(register: Register, reach: NodeReach): boolean {
+  if (!register.mirroring?.awaitsFirstMirror || minCopiesOf(register) > 1) return false;
+  if (reach(register.holder) !== "well") return false;
+  const copies = copiesOf(register);
+  return copies.length === 0 ||
+    copies.some((copy) => mirrorState(copy, { register, reach }) === "catching up");
+}
+
 /** Returns an alert if a volume that should be mirrored has at most one copy reachable and in sync, or too few to take writes. */
 export function copyAlarm(
   register: Register,

@@ -109,6 +109,8 @@ export interface Mirroring {
   hasError?: boolean;
   /** Number of such errors since a routine comparison has found the copies equal. */
   errorCount?: number;
+  /** Set from the time when mirrors are turned on until one of them is in sync. It only affects reports, so 0.4.0 may drop it. */
+  awaitsFirstMirror?: boolean;
   /** Absent before the first mount. */
   lineage?: Lineage;
   /** Set on the first volume of a group from when it is passed on until its workloads run. */

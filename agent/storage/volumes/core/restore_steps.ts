@@ -69,6 +69,7 @@ export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskIm
     hasError: false,
     errorCount: 0,
   };
+  if (mirrors.length > 0) delete mirroring.awaitsFirstMirror;
   // The record must outlast the volume, so that a mirror that is away learns of the removal.
   return { ...value, epoch, mirroring, hasOldCopies: true };
 }
