@@ -3,6 +3,9 @@
  *
  * Before the kernel of a full machine kills a process, it evicts the code of all programs, which then hardly run. A limit on the
  * containers' parent cgroup makes it kill one of them earlier. The agent, the proxy and the storage daemons are outside of that cgroup.
+ *
+ * That limit can only kill containers. So it does not make way for large programs beside them, such as a build. If the machine runs out of
+ * memory beside such a program, the kernel chooses among all processes, as it does with Docker.
  */
 
 import { existsSync } from "node:fs";
@@ -15,6 +18,7 @@ import type { Log } from "../lib/log.ts";
 import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
 import { nextTick } from "../lib/ticks.ts";
 import { type CgroupMemory, MemoryCgroup } from "./cgroup.ts";
+import { otherProgramsBytes } from "./other_programs.ts";
 
 const MIB = 2 ** 20;
 /** Memory that the containers leave for the code of all other programs. */
@@ -23,6 +27,10 @@ const CODE_BYTES = 64 * MIB;
 const RESIDENT_BYTES = 256 * MIB;
 /** Distance that a falling limit keeps from the containers' use, for their own code and for what they allocate meanwhile. */
 const MARGIN_BYTES = 32 * MIB;
+/** Other programs count as large from this share of the containers' memory. Below it, the containers are what fills the machine. */
+const LARGE_SHARE = 0.25;
+/** Free memory above which other programs are not measured, because that takes a look at every process. */
+const PLENTY_BYTES = 1024 * MIB;
 /** Smallest change of the limit that is written. */
 const STEP_BYTES = 4 * MIB;
 const INTERVAL_MS = 2_000;
@@ -46,16 +54,16 @@ export interface ContainersMemory extends CgroupMemory {
 export class NodeMemory implements MemoryGauge {
   readonly #top: MemoryCgroup;
   readonly #containers: MemoryCgroup;
-  readonly #meminfoFile: string;
+  readonly #procDir: string;
   readonly #zfsFile: string | undefined;
   /** The containers' major page faults at the latest {@linkcode endThrashing}; Infinity if they had room then. */
   #majorFaults = Infinity;
 
   /** `root` is the directory with `proc` and `sys`; for tests. */
-  constructor(namespace: string, root = "") {
+  constructor(private readonly namespace: string, root = "") {
     this.#top = MemoryCgroup.top(root + CGROUP_ROOT);
     this.#containers = this.#top.child(namespace);
-    this.#meminfoFile = `${root}/proc/meminfo`;
+    this.#procDir = `${root}/proc`;
     const zfsFile = `${root}/proc/spl/kstat/zfs/arcstats`;
     this.#zfsFile = existsSync(zfsFile) ? zfsFile : undefined;
   }
@@ -81,13 +89,18 @@ export class NodeMemory implements MemoryGauge {
     return { ...containers, freeBytes: Math.min(inMachine, inTop) - CODE_BYTES };
   }
 
-  /** Sets the containers' limit to what they use and what is free. It never falls so far that this would kill. Throws Deno's errors. */
+  /**
+   * Sets the containers' limit to the sum of what they use, what is free, and what large programs beside them use. The limit never falls
+   * so far that this would kill a process. Throws Deno's errors.
+   */
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();
     const limitBytes = this.#containers.limitBytes();
     // The margin never raises the limit, or a slow leak would push it up step by step.
     const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
-    const wantedBytes = Math.max(leastBytes, usedBytes + freeBytes);
+    const othersBytes = freeBytes < PLENTY_BYTES ? otherProgramsBytes(this.#procDir, this.namespace) : 0;
+    const largeProgramsBytes = othersBytes >= LARGE_SHARE * usedBytes ? othersBytes : 0;
+    const wantedBytes = Math.max(leastBytes, usedBytes + freeBytes + largeProgramsBytes);
     if (Math.abs(wantedBytes - limitBytes) >= STEP_BYTES) await this.#setLimit(wantedBytes);
   }
 
@@ -146,7 +159,7 @@ export class NodeMemory implements MemoryGauge {
 
   /** Returns a function that looks up a field of /proc/meminfo, in bytes. */
   #readMeminfo(): (name: string) => number {
-    const text = Deno.readTextFileSync(this.#meminfoFile);
+    const text = Deno.readTextFileSync(`${this.#procDir}/meminfo`);
     return (name) => 1024 * sumOf(text, new RegExp(`^${name}: +(\\d+)`, "gm"));
   }
 

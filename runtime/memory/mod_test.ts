@@ -27,6 +27,15 @@ function meminfo(mib: Record<string, number>) {
   };
 }
 
+/** Returns the files in /proc of a process with that much anonymous memory. */
+function program(pid: number, { mib = 300, cgroup = "user.slice", adjustment = 0 } = {}) {
+  return {
+    [`proc/${pid}/status`]: `RssAnon:\t  ${mib * 1024} kB\nRssFile:\t  9000 kB`,
+    [`proc/${pid}/cgroup`]: `0::/${cgroup}`,
+    [`proc/${pid}/oom_score_adj`]: adjustment,
+  };
+}
+
 Deno.test("the common limit is what containers use and what is free, less 64 MiB", async () => {
   const rows: [string, Record<string, string | number>, number][] = [
     ["caches count once", {}, 636],
@@ -38,6 +47,11 @@ Deno.test("the common limit is what containers use and what is free, less 64 MiB
       210,
     ],
     ["other programs can swap", meminfo({ MemAvailable: 500, SwapFree: 2000, AnonPages: 556 }), 736],
+    ["a build does not lower it", program(1), 936],
+    ["nor do several compilers", { ...program(1, { mib: 30 }), ...program(2, { mib: 30 }) }, 696],
+    ["small programs lower it", program(1, { mib: 40 }), 636],
+    ["the node's daemons lower it", { ...program(1, { adjustment: -999 }), ...program(Deno.pid) }, 636],
+    ["a container is no other program", program(1, { cgroup: "ns/db", adjustment: 100 }), 636],
     ["ZFS gives way", { "proc/spl/kstat/zfs/arcstats": `c_min 4 ${10 * MIB}\nsize 4 ${110 * MIB}` }, 736],
     [
       "the node is a container",
