@@ -8,6 +8,7 @@ import type { NetworkRules } from "./network/rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./container_options.ts";
 import type { OciOptions } from "./oci/spec.ts";
 import type { VmInfo } from "./vm/selection.ts";
+import type { ReplacedMount } from "./volumes/replaced_sources.ts";
 
 export * from "./container_options.ts";
 
@@ -96,6 +97,11 @@ export interface ContainerEngine extends AsyncDisposable {
    * `unavailable` while one of its mirrored volumes is not mounted.
    */
   diskUsage(id: string, options?: { signal?: AbortSignal }): Promise<DiskUsage>;
+  /**
+   * Returns the paths of the node and the parts of volumes that lead to other files than the running container has. Returns none for a
+   * container that does not run, because each start opens the paths again. Throws `not-found`.
+   */
+  replacedMounts(id: string): Promise<ReplacedMount[]>;
   /** Returns the levels of the node's file systems to which containers write. Cheap. */
   diskLevels(): Promise<DiskLevels>;
   /** Returns the level of a running container's own file system; undefined without {@linkcode ContainerSpec.diskBytes}. Cheap. */

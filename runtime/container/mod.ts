@@ -40,6 +40,7 @@ import { MemoryCgroup } from "../memory/cgroup.ts";
 import { NodeMemory } from "../memory/mod.ts";
 import { type ReportedEvent, withOomKills } from "../memory/oom_events.ts";
 import { OomKills } from "../memory/oom_kills.ts";
+import type { ReplacedMount } from "../volumes/replaced_sources.ts";
 import {
   type EngineContext,
   findContainer,
@@ -67,6 +68,7 @@ import {
   updateLabels,
 } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
+import { replacedMounts } from "./replaced_mounts.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
 import { runTrial } from "./trial.ts";
@@ -307,6 +309,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   async diskUsage(id: string, options: { signal?: AbortSignal } = {}): Promise<DiskUsage> {
     return await diskUsage(this.#context, await this.#find("measure the files of", id), options.signal);
+  }
+
+  async replacedMounts(id: string): Promise<ReplacedMount[]> {
+    return await replacedMounts(this.#context, await this.#find("compare the mounts of", id));
   }
 
   diskLevels(): Promise<DiskLevels> {

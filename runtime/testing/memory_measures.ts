@@ -1,5 +1,6 @@
 import { type DiskAmount, type DiskLevel, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
+import type { ReplacedMount } from "../volumes/replaced_sources.ts";
 import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */
@@ -13,6 +14,10 @@ export abstract class MemoryMeasures {
 
   diskUsage(id: string): Promise<DiskUsage> {
     return Promise.resolve({ layer: sumOf(), volumes: sumOf(), other: sumOf(), ...this.diskUsages.get(id) });
+  }
+
+  replacedMounts(_id: string): Promise<ReplacedMount[]> {
+    return Promise.resolve([]);
   }
 
   diskLevels(): Promise<DiskLevels> {

@@ -44,12 +44,14 @@ import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
 import { isNearlyUsedUp, type LimitUse } from "../../spec/limits.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
+import { canBeReplaced } from "../../spec/home/replaced_mounts.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
 import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
 import { type DomainAddresses, entryFindings } from "./core/entry_findings.ts";
 import { type Finding, identityOf } from "./core/finding.ts";
+import { mountFindings } from "./core/mount_findings.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import {
   compareFindings,
@@ -225,15 +227,21 @@ export class ClusterCheck {
     ]);
     const dying = live.filter(({ id }) => needed.has(id));
     const sample = sampleOf(live, ({ id }) => needed.has(id));
+    const mounting = dying.filter(({ id }) =>
+      workloads.some(({ nodeId, request }) => nodeId === id && request.mounts.some(canBeReplaced))
+    );
     await Promise.all([
       snapshots.addBackups(snapshot, volumes, signal),
       this.#readFirewalls(sample, { snapshot: { ...snapshot, workloads }, signal }),
-      this.#probe(live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot), {
-        // The other workloads of these nodes compete for room.
-        workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
-        triesPorts: false,
-        signal,
-      }),
+      this.#probe(
+        live.length <= MAX_PROBED ? live : [...new Set([...mounting, ...spareNodesOf(workloads, snapshot)])],
+        {
+          // The other workloads of these nodes compete for room.
+          workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
+          triesPorts: false,
+          signal,
+        },
+      ),
     ]);
     const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
     const firewalls = sample.flatMap((node) =>
@@ -244,6 +252,7 @@ export class ClusterCheck {
       ...degradedFindings(applications),
       ...omissions,
       ...folders,
+      ...mountFindings({ ...snapshot, workloads }),
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
         .filter(({ subject }) => domainsOf(workloads).has(subject)),
       ...visitorFindings({ ...snapshot, workloads }),
@@ -295,6 +304,7 @@ export class ClusterCheck {
       ...degradedFindings(applications),
       ...problemsOf(snapshot),
       ...this.#homeFindings(),
+      ...mountFindings(snapshot),
       ...this.#upkeepFindings(),
       ...entryFindings(snapshot, domains),
       ...visitorFindings(snapshot),
@@ -513,10 +523,10 @@ export interface ProbeOptions {
   dataDir: string;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
-  engine: Pick<ContainerEngine, "diskLevels">;
+  engine: Pick<ContainerEngine, "diskLevels" | "replacedMounts">;
   images: Pick<Images, "names">;
   copyFiles: Pick<CopyFiles, "refusal" | "defect" | "deletedSpace">;
-  manager: Pick<WorkloadManager, "checkNode" | "portFailures" | "room" | "usedMemoryMib">;
+  manager: Pick<WorkloadManager, "checkNode" | "list" | "portFailures" | "room" | "usedMemoryMib">;
   ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
   trial: Pick<ContainerTrial, "failure">;
@@ -561,6 +571,7 @@ export async function probeNode(
     freeMemoryMib: Math.floor(manager.room().memoryBytes / 2 ** 20),
     usedMemoryMib: manager.usedMemoryMib(),
     emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
+    replacedMounts: await replacedMounts(options),
     refusesCopies: copyRefusal !== undefined,
     copyDefect: await options.copyFiles.defect().catch(reasonOf),
     refusal,
@@ -579,6 +590,18 @@ export async function probeNode(
     tunnelFailure: options.tunnel?.failure,
     addresses: ownAddresses(options),
   });
+}
+
+/** Returns the mounts of this node's running workloads whose sources were replaced. */
+async function replacedMounts(options: ProbeOptions) {
+  const running = options.manager.list().filter(({ phase, record }) =>
+    phase === "running" && record.request.mounts.some(canBeReplaced)
+  );
+  const found = await Promise.all(running.map(async ({ id }) => {
+    const mounts = await options.engine.replacedMounts(id).catch(fallBack(options, "mounts", []));
+    return mounts.map((mount) => ({ workloadId: id, mount }));
+  }));
+  return found.flat();
 }
 
 function probeRestic(options: ProbeOptions): Promise<{ hasRestic?: boolean; oldRestic?: string }> {

@@ -94,7 +94,11 @@ export class WorkloadApi {
   async #inspect({ id }: InspectRequest) {
     const { localCalls, engine, manager } = this.#options;
     const workload = manager.get(id);
-    const [info, spec] = await Promise.all([engine.get(workload.id), engine.spec(workload.id)]);
+    const [info, spec, replacedMounts] = await Promise.all([
+      engine.get(workload.id),
+      engine.spec(workload.id),
+      engine.replacedMounts(workload.id),
+    ]);
     return {
       workload: workloadState(workload, manager.url(workload), manager.restoreNotice(workload)),
       node: localCalls.node,
@@ -105,6 +109,7 @@ export class WorkloadApi {
       vm: info.vm,
       logPath: info.logPath,
       specJson: JSON.stringify(redactSpec(spec, workload.record.request)),
+      replacedMounts,
     };
   }
 

@@ -7,6 +7,7 @@ import { LiveAgent } from "../support/live_agent.ts";
 import { mountRoot, mountSteps } from "./mount_steps.ts";
 import { nameSteps } from "./name_steps.ts";
 import { projectSteps } from "./project_steps.ts";
+import { sourceSteps } from "./source_steps.ts";
 
 const IMAGE = "test/web:1";
 const REGISTRY = "127.0.0.1:5000";
@@ -89,6 +90,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   assert.match(await deploy(), /^= web +keep$/m);
   assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row", "/data/new"), "changed\nnew");
   await mountSteps(t, { agent, image: IMAGE });
+  await sourceSteps(t, { agent, image: IMAGE });
 });
 
 Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {

@@ -23,6 +23,7 @@ import { checkProjectFolder, hostMountsOf, planHome } from "../mounts/home.ts";
 import { confirmReverts } from "../mounts/home_questions.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { planMounts } from "../mounts/mod.ts";
+import { planReplacedMounts } from "../mounts/replaced.ts";
 import type { Planned } from "../planned.ts";
 import { NotePrinter } from "../notes.ts";
 import { textOf } from "../question.ts";
@@ -76,6 +77,7 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
   checkProjectFolder(deployment);
+  const replaced = await planReplacedMounts(deployment);
   const consent = await reviewConsent(project, {
     ...deployment,
     hostMounts: hostMountsOf(mounts, deployment),
@@ -93,6 +95,7 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
     await uncoveredFolderParagraph(mounts, deployment),
     cover.paragraph,
     mounts.sharing,
+    replaced.paragraph,
     moving?.paragraph,
     diskChangeParagraph([...cover.folders, ...move ? volumeFolders(move) : []], deployment),
   ].filter((each) => each !== undefined);
@@ -101,7 +104,8 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
     ...paths.length > 0 && { paths },
     ...moving?.json,
   };
-  return { ...deployment, consent, mounts, cover, move, paragraphs, json };
+  const recreated = [...new Set([...deployment.recreated ?? [], ...replaced.services])];
+  return { ...deployment, recreated, consent, mounts, cover, move, paragraphs, json };
 }
 
 /** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */

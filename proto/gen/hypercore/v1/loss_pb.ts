@@ -6,13 +6,15 @@ import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegen
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { TunnelPath } from "./tunnel_pb.ts";
 import { file_hypercore_v1_tunnel } from "./tunnel_pb.ts";
+import type { ReplacedMount } from "./workload_pb.ts";
+import { file_hypercore_v1_workload } from "./workload_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3QiOAoNQ2hlY2tSZXNwb25zZRInCghmaW5kaW5ncxgBIAMoCzIVLmh5cGVyY29yZS52MS5GaW5kaW5nIvgBCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAEiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCIvCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJfCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCRIXCg90cmllc19jb250YWluZXIYFCABKAgi9AcKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhMKC2ZyZWVfaW5vZGVzGFogASgBEhQKDHRvdGFsX2lub2RlcxhbIAEoARJACg1kZWxldGVkX3NwYWNlGFwgAygLMikuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZS5EZWxldGVkU3BhY2VFbnRyeRIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIuCgx0dW5uZWxfcGF0aHMYCiADKAsyGC5oeXBlcmNvcmUudjEuVHVubmVsUGF0aBIWCg50dW5uZWxfZmFpbHVyZRgLIAEoCRIVCg1wb3J0X2ZhaWx1cmVzGAwgAygJEhcKD2lwdjRfb25seV9wb3J0cxgOIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBITCgtjb3B5X2RlZmVjdBgfIAEoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlEhUKDXRyaWFsX2ZhaWx1cmUYPCABKAkSEgoKb2xkX3Jlc3RpYxg9IAEoCRIcCg9mcmVlX21lbW9yeV9taWIYRiABKA1IAIgBARJDCg91c2VkX21lbW9yeV9taWIYRyADKAsyKi5oeXBlcmNvcmUudjEuTm9kZVByb2JlLlVzZWRNZW1vcnlNaWJFbnRyeRpPChFEZWxldGVkU3BhY2VFbnRyeRILCgNrZXkYASABKAkSKQoFdmFsdWUYAiABKAsyGi5oeXBlcmNvcmUudjEuRGVsZXRlZFNwYWNlOgI4ARo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIjkKDERlbGV0ZWRTcGFjZRIVCg1kZWxldGVkX2J5dGVzGAEgASgBEhIKCmRhdGFfYnl0ZXMYAiABKAEiWgoITGltaXRVc2USDAoEbmFtZRgBIAEoCRIMCgR1c2VkGAIgASgBEgsKA21heBgDIAEoARIOCgZyZW1lZHkYBCABKAkSFQoNaXNfb2ZfY2x1c3RlchgFIAEoCCIsCgxBZGRyZXNzQ2xhc2gSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiKwoKQ2xvc2VkUG9ydBIPCgdub2RlX2lkGAEgASgJEgwKBHBvcnQYAiABKA0imwEKF1Jlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0Ej4KBWF0X21zGAEgAygLMi8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0LkF0TXNFbnRyeRITCgtvZmZzaXRlX2lkcxgCIAMoCRorCglBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIaChhSZXN0b3JlQWJhbmRvbmVkUmVzcG9uc2UiJAoQTGlzdE1vdmVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSI+ChFMaXN0TW92ZXNSZXNwb25zZRIpCgVtb3ZlcxgBIAMoCzIaLmh5cGVyY29yZS52MS5SZWNlaXZlZE1vdmUiSwoMUmVjZWl2ZWRNb3ZlEgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRINCgVhdF9tcxgEIAEoASJPCg5FbmRNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDwoHaXNfa2VwdBgEIAEoCCIRCg9FbmRNb3ZlUmVzcG9uc2UiEwoRTGlzdENvcGllc1JlcXVlc3QimQEKEkxpc3RDb3BpZXNSZXNwb25zZRI8CgZzdGFtcHMYASADKAsyLC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlLlN0YW1wc0VudHJ5EhYKDnJlZnVzZXNfY29waWVzGAIgASgIGi0KC1N0YW1wc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEywgMKC0xvc3NTZXJ2aWNlEkAKBUNoZWNrEhouaHlwZXJjb3JlLnYxLkNoZWNrUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEk4KDExpc3RGaW5kaW5ncxIhLmh5cGVyY29yZS52MS5MaXN0RmluZGluZ3NSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USUAoNTGlzdEZvcmVjYXN0cxIiLmh5cGVyY29yZS52MS5MaXN0Rm9yZWNhc3RzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEkEKCUdldE91dGFnZRIeLmh5cGVyY29yZS52MS5HZXRPdXRhZ2VSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLk91dGFnZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3QiOAoNQ2hlY2tSZXNwb25zZRInCghmaW5kaW5ncxgBIAMoCzIVLmh5cGVyY29yZS52MS5GaW5kaW5nIvgBCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAEiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCIvCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJfCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCRIXCg90cmllc19jb250YWluZXIYFCABKAgiqggKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhMKC2ZyZWVfaW5vZGVzGFogASgBEhQKDHRvdGFsX2lub2RlcxhbIAEoARJACg1kZWxldGVkX3NwYWNlGFwgAygLMikuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZS5EZWxldGVkU3BhY2VFbnRyeRIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIuCgx0dW5uZWxfcGF0aHMYCiADKAsyGC5oeXBlcmNvcmUudjEuVHVubmVsUGF0aBIWCg50dW5uZWxfZmFpbHVyZRgLIAEoCRIVCg1wb3J0X2ZhaWx1cmVzGAwgAygJEhcKD2lwdjRfb25seV9wb3J0cxgOIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBITCgtjb3B5X2RlZmVjdBgfIAEoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlEhUKDXRyaWFsX2ZhaWx1cmUYPCABKAkSEgoKb2xkX3Jlc3RpYxg9IAEoCRIcCg9mcmVlX21lbW9yeV9taWIYRiABKA1IAIgBARJDCg91c2VkX21lbW9yeV9taWIYRyADKAsyKi5oeXBlcmNvcmUudjEuTm9kZVByb2JlLlVzZWRNZW1vcnlNaWJFbnRyeRI0Cg9yZXBsYWNlZF9tb3VudHMYUCADKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRNb3VudBpPChFEZWxldGVkU3BhY2VFbnRyeRILCgNrZXkYASABKAkSKQoFdmFsdWUYAiABKAsyGi5oeXBlcmNvcmUudjEuRGVsZXRlZFNwYWNlOgI4ARo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIlAKDVdvcmtsb2FkTW91bnQSEwoLd29ya2xvYWRfaWQYASABKAkSKgoFbW91bnQYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVwbGFjZWRNb3VudCI5CgxEZWxldGVkU3BhY2USFQoNZGVsZXRlZF9ieXRlcxgBIAEoARISCgpkYXRhX2J5dGVzGAIgASgBIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMsIDCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJOCgxMaXN0RmluZGluZ3MSIS5oeXBlcmNvcmUudjEuTGlzdEZpbmRpbmdzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlElAKDUxpc3RGb3JlY2FzdHMSIi5oeXBlcmNvcmUudjEuTGlzdEZvcmVjYXN0c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCglHZXRPdXRhZ2USHi5oeXBlcmNvcmUudjEuR2V0T3V0YWdlUmVxdWVzdBoULmh5cGVyY29yZS52MS5PdXRhZ2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -105,7 +107,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
-   * "restore", "volume", "data", "folder", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
+   * "restore", "volume", "data", "folder", "mount", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
    * "settings", "suspended", "limit" or "policy".
    *
    * @generated from field: string topic = 2;
@@ -716,6 +718,11 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
    * @generated from field: map<string, uint32> used_memory_mib = 71;
    */
   usedMemoryMib: { [key: string]: number };
+
+  /**
+   * @generated from field: repeated hypercore.v1.WorkloadMount replaced_mounts = 80;
+   */
+  replacedMounts: WorkloadMount[];
 };
 
 /**
@@ -724,6 +731,28 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 17);
+
+/**
+ * @generated from message hypercore.v1.WorkloadMount
+ */
+export type WorkloadMount = Message<"hypercore.v1.WorkloadMount"> & {
+  /**
+   * @generated from field: string workload_id = 1;
+   */
+  workloadId: string;
+
+  /**
+   * @generated from field: hypercore.v1.ReplacedMount mount = 2;
+   */
+  mount?: ReplacedMount | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.WorkloadMount.
+ * Use `create(WorkloadMountSchema)` to create a new message.
+ */
+export const WorkloadMountSchema: GenMessage<WorkloadMount> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * What the space of a volume's copy is taken by.
@@ -747,7 +776,7 @@ export type DeletedSpace = Message<"hypercore.v1.DeletedSpace"> & {
  * Use `create(DeletedSpaceSchema)` to create a new message.
  */
 export const DeletedSpaceSchema: GenMessage<DeletedSpace> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * How much is used of something that can run out.
@@ -790,7 +819,7 @@ export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
  * Use `create(LimitUseSchema)` to create a new message.
  */
 export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * @generated from message hypercore.v1.AddressClash
@@ -814,7 +843,7 @@ export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
  * Use `create(AddressClashSchema)` to create a new message.
  */
 export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -836,7 +865,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -862,7 +891,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 22);
+  messageDesc(file_hypercore_v1_loss, 23);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -875,7 +904,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 23);
+  messageDesc(file_hypercore_v1_loss, 24);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -894,7 +923,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 24);
+  messageDesc(file_hypercore_v1_loss, 25);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -911,7 +940,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 25);
+  messageDesc(file_hypercore_v1_loss, 26);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -947,7 +976,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 26);
+  messageDesc(file_hypercore_v1_loss, 27);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -983,7 +1012,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 27);
+  messageDesc(file_hypercore_v1_loss, 28);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -996,7 +1025,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 28);
+  messageDesc(file_hypercore_v1_loss, 29);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -1009,7 +1038,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 29);
+  messageDesc(file_hypercore_v1_loss, 30);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -1035,7 +1064,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 30);
+  messageDesc(file_hypercore_v1_loss, 31);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.

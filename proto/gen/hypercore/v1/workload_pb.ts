@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/workload.proto.
  */
 export const file_hypercore_v1_workload: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIwCg1FeHRlbmRSZXF1ZXN0EgoKAmlkGAEgASgJEhMKC3R0bF9zZWNvbmRzGAIgASgNIicKDkV4dGVuZFJlc3BvbnNlEhUKDWV4cGlyZXNfYXRfbXMYASABKAMiLAoQRm9yd2FyZFBvcnRTdGFydBIKCgJpZBgBIAEoCRIMCgRwb3J0GAIgASgNImAKEkZvcndhcmRQb3J0UmVxdWVzdBIvCgVzdGFydBgBIAEoCzIeLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3QiIwoTRm9yd2FyZFBvcnRSZXNwb25zZRIMCgRkYXRhGAEgASgMIsoBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIEhIKCnJlbW92ZWRfbXMYCCABKANCBwoFX3RhaWxCCwoJX3NpbmNlX21zQgsKCV91bnRpbF9tcyJSCghMb2dDaHVuaxIMCgRkYXRhGAEgASgMEhAKCHBvc2l0aW9uGAIgASgJEhcKCndyaXR0ZW5fbXMYAyABKANIAIgBAUINCgtfd3JpdHRlbl9tcyIrCgpXaW5kb3dTaXplEg8KB2NvbHVtbnMYASABKA0SDAoEcm93cxgCIAEoDSKzAQoJRXhlY1N0YXJ0EgoKAmlkGAEgASgJEgwKBGFyZ3MYAiADKAkSCwoDZW52GAMgAygJEhkKEXdvcmtpbmdfZGlyZWN0b3J5GAQgASgJEgwKBHVzZXIYBSABKAkSCwoDdHR5GAYgASgIEg0KBXN0ZGluGAcgASgIEigKBndpbmRvdxgIIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplEhAKCGRldGFjaGVkGAkgASgIIrsBCgtFeGVjUmVxdWVzdBIoCgVzdGFydBgBIAEoCzIXLmh5cGVyY29yZS52MS5FeGVjU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJmCgxFeGVjUmVzcG9uc2USEAoGc3Rkb3V0GAEgASgMSAASEAoGc3RkZXJyGAIgASgMSAASEwoJZXhpdF9jb2RlGAMgASgNSAASEQoHc3RhcnRlZBgEIAEoDUgAQgoKCHJlc3BvbnNlIoQBCg9FeGVjU3luY1JlcXVlc3QSCgoCaWQYASABKAkSDAoEYXJncxgCIAMoCRILCgNlbnYYAyADKAkSGQoRd29ya2luZ19kaXJlY3RvcnkYBCABKAkSDAoEdXNlchgFIAEoCRINCgVzdGRpbhgGIAEoCRISCgp0aW1lb3V0X21zGAcgASgNIogBChBFeGVjU3luY1Jlc3BvbnNlEg4KBnN0YXR1cxgBIAEoCRIWCglleGl0X2NvZGUYAiABKA1IAIgBARITCgZzdGRvdXQYAyABKAlIAYgBARITCgZzdGRlcnIYBCABKAlIAogBAUIMCgpfZXhpdF9jb2RlQgkKB19zdGRvdXRCCQoHX3N0ZGVyciIlChBFeGVjU3RhcnRGYWlsdXJlEhEKCWV4aXRfY29kZRgBIAEoDSJgCgtBdHRhY2hTdGFydBIKCgJpZBgBIAEoCRINCgVzdGRpbhgCIAEoCBIoCgZ3aW5kb3cYAyABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZRIMCgR0YWlsGAQgASgNIr8BCg1BdHRhY2hSZXF1ZXN0EioKBXN0YXJ0GAEgASgLMhkuaHlwZXJjb3JlLnYxLkF0dGFjaFN0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiagoOQXR0YWNoUmVzcG9uc2USEAoGb3V0cHV0GAEgASgMSAASEwoJZXhpdF9jb2RlGAIgASgNSAASDQoDdHR5GAMgASgISAASFgoMZXJyb3Jfb3V0cHV0GAQgASgMSABCCgoIcmVzcG9uc2UiIAoSV2F0Y2hFdmVudHNSZXF1ZXN0EgoKAmlkGAEgASgJIkgKDVdvcmtsb2FkRXZlbnQSDQoFYXRfbXMYASABKAMSCgoCaWQYAiABKAkSDAoEdHlwZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkyhgcKD1dvcmtsb2FkU2VydmljZRJJCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdJbnNwZWN0EhwuaHlwZXJjb3JlLnYxLkluc3BlY3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkluc3BlY3RSZXNwb25zZRJGCgdSZXN0YXJ0EhwuaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXNwb25zZRJGCgdTdXNwZW5kEhwuaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXNwb25zZRJDCgZSZXN1bWUSGy5oeXBlcmNvcmUudjEuUmVzdW1lUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXN1bWVSZXNwb25zZRJDCgZFeHRlbmQSGy5oeXBlcmNvcmUudjEuRXh0ZW5kUmVxdWVzdBocLmh5cGVyY29yZS52MS5FeHRlbmRSZXNwb25zZRJHCgpTdHJlYW1Mb2dzEh8uaHlwZXJjb3JlLnYxLlN0cmVhbUxvZ3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvZ0NodW5rMAESQQoERXhlYxIZLmh5cGVyY29yZS52MS5FeGVjUmVxdWVzdBoaLmh5cGVyY29yZS52MS5FeGVjUmVzcG9uc2UoATABEkkKCEV4ZWNTeW5jEh0uaHlwZXJjb3JlLnYxLkV4ZWNTeW5jUmVxdWVzdBoeLmh5cGVyY29yZS52MS5FeGVjU3luY1Jlc3BvbnNlEkcKBkF0dGFjaBIbLmh5cGVyY29yZS52MS5BdHRhY2hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkF0dGFjaFJlc3BvbnNlKAEwARJWCgtGb3J3YXJkUG9ydBIgLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRm9yd2FyZFBvcnRSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSK8AgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUSNAoPcmVwbGFjZWRfbW91bnRzGAogAygLMhsuaHlwZXJjb3JlLnYxLlJlcGxhY2VkTW91bnQieQoNUmVwbGFjZWRNb3VudBIOCgZzb3VyY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEhQKDGlzX3JlYWRfb25seRgDIAEoCBINCgVjYXVzZRgEIAEoCRIQCghsb2NhdGlvbhgFIAEoCRIRCgloYXNfZmlsZXMYBiABKAgiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIwCg1FeHRlbmRSZXF1ZXN0EgoKAmlkGAEgASgJEhMKC3R0bF9zZWNvbmRzGAIgASgNIicKDkV4dGVuZFJlc3BvbnNlEhUKDWV4cGlyZXNfYXRfbXMYASABKAMiLAoQRm9yd2FyZFBvcnRTdGFydBIKCgJpZBgBIAEoCRIMCgRwb3J0GAIgASgNImAKEkZvcndhcmRQb3J0UmVxdWVzdBIvCgVzdGFydBgBIAEoCzIeLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3QiIwoTRm9yd2FyZFBvcnRSZXNwb25zZRIMCgRkYXRhGAEgASgMIsoBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIEhIKCnJlbW92ZWRfbXMYCCABKANCBwoFX3RhaWxCCwoJX3NpbmNlX21zQgsKCV91bnRpbF9tcyJSCghMb2dDaHVuaxIMCgRkYXRhGAEgASgMEhAKCHBvc2l0aW9uGAIgASgJEhcKCndyaXR0ZW5fbXMYAyABKANIAIgBAUINCgtfd3JpdHRlbl9tcyIrCgpXaW5kb3dTaXplEg8KB2NvbHVtbnMYASABKA0SDAoEcm93cxgCIAEoDSKzAQoJRXhlY1N0YXJ0EgoKAmlkGAEgASgJEgwKBGFyZ3MYAiADKAkSCwoDZW52GAMgAygJEhkKEXdvcmtpbmdfZGlyZWN0b3J5GAQgASgJEgwKBHVzZXIYBSABKAkSCwoDdHR5GAYgASgIEg0KBXN0ZGluGAcgASgIEigKBndpbmRvdxgIIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplEhAKCGRldGFjaGVkGAkgASgIIrsBCgtFeGVjUmVxdWVzdBIoCgVzdGFydBgBIAEoCzIXLmh5cGVyY29yZS52MS5FeGVjU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJmCgxFeGVjUmVzcG9uc2USEAoGc3Rkb3V0GAEgASgMSAASEAoGc3RkZXJyGAIgASgMSAASEwoJZXhpdF9jb2RlGAMgASgNSAASEQoHc3RhcnRlZBgEIAEoDUgAQgoKCHJlc3BvbnNlIoQBCg9FeGVjU3luY1JlcXVlc3QSCgoCaWQYASABKAkSDAoEYXJncxgCIAMoCRILCgNlbnYYAyADKAkSGQoRd29ya2luZ19kaXJlY3RvcnkYBCABKAkSDAoEdXNlchgFIAEoCRINCgVzdGRpbhgGIAEoCRISCgp0aW1lb3V0X21zGAcgASgNIogBChBFeGVjU3luY1Jlc3BvbnNlEg4KBnN0YXR1cxgBIAEoCRIWCglleGl0X2NvZGUYAiABKA1IAIgBARITCgZzdGRvdXQYAyABKAlIAYgBARITCgZzdGRlcnIYBCABKAlIAogBAUIMCgpfZXhpdF9jb2RlQgkKB19zdGRvdXRCCQoHX3N0ZGVyciIlChBFeGVjU3RhcnRGYWlsdXJlEhEKCWV4aXRfY29kZRgBIAEoDSJgCgtBdHRhY2hTdGFydBIKCgJpZBgBIAEoCRINCgVzdGRpbhgCIAEoCBIoCgZ3aW5kb3cYAyABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZRIMCgR0YWlsGAQgASgNIr8BCg1BdHRhY2hSZXF1ZXN0EioKBXN0YXJ0GAEgASgLMhkuaHlwZXJjb3JlLnYxLkF0dGFjaFN0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiagoOQXR0YWNoUmVzcG9uc2USEAoGb3V0cHV0GAEgASgMSAASEwoJZXhpdF9jb2RlGAIgASgNSAASDQoDdHR5GAMgASgISAASFgoMZXJyb3Jfb3V0cHV0GAQgASgMSABCCgoIcmVzcG9uc2UiIAoSV2F0Y2hFdmVudHNSZXF1ZXN0EgoKAmlkGAEgASgJIkgKDVdvcmtsb2FkRXZlbnQSDQoFYXRfbXMYASABKAMSCgoCaWQYAiABKAkSDAoEdHlwZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkyhgcKD1dvcmtsb2FkU2VydmljZRJJCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdJbnNwZWN0EhwuaHlwZXJjb3JlLnYxLkluc3BlY3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkluc3BlY3RSZXNwb25zZRJGCgdSZXN0YXJ0EhwuaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXNwb25zZRJGCgdTdXNwZW5kEhwuaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXNwb25zZRJDCgZSZXN1bWUSGy5oeXBlcmNvcmUudjEuUmVzdW1lUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXN1bWVSZXNwb25zZRJDCgZFeHRlbmQSGy5oeXBlcmNvcmUudjEuRXh0ZW5kUmVxdWVzdBocLmh5cGVyY29yZS52MS5FeHRlbmRSZXNwb25zZRJHCgpTdHJlYW1Mb2dzEh8uaHlwZXJjb3JlLnYxLlN0cmVhbUxvZ3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvZ0NodW5rMAESQQoERXhlYxIZLmh5cGVyY29yZS52MS5FeGVjUmVxdWVzdBoaLmh5cGVyY29yZS52MS5FeGVjUmVzcG9uc2UoATABEkkKCEV4ZWNTeW5jEh0uaHlwZXJjb3JlLnYxLkV4ZWNTeW5jUmVxdWVzdBoeLmh5cGVyY29yZS52MS5FeGVjU3luY1Jlc3BvbnNlEkcKBkF0dGFjaBIbLmh5cGVyY29yZS52MS5BdHRhY2hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkF0dGFjaFJlc3BvbnNlKAEwARJWCgtGb3J3YXJkUG9ydBIgLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRm9yd2FyZFBvcnRSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
 
 /**
  * @generated from message hypercore.v1.SpawnEvent
@@ -124,6 +124,13 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
    * @generated from field: hypercore.v1.VirtualMachine vm = 9;
    */
   vm?: VirtualMachine | undefined;
+
+  /**
+   * Empty on a node of version 0.4.0.
+   *
+   * @generated from field: repeated hypercore.v1.ReplacedMount replaced_mounts = 10;
+   */
+  replacedMounts: ReplacedMount[];
 };
 
 /**
@@ -132,6 +139,58 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
  */
 export const InspectResponseSchema: GenMessage<InspectResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 2);
+
+/**
+ * A mount of a running workload whose source path leads to other files than the workload has.
+ *
+ * @generated from message hypercore.v1.ReplacedMount
+ */
+export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
+  /**
+   * Path on the node, and in the container.
+   *
+   * @generated from field: string source = 1;
+   */
+  source: string;
+
+  /**
+   * @generated from field: string target = 2;
+   */
+  target: string;
+
+  /**
+   * @generated from field: bool is_read_only = 3;
+   */
+  isReadOnly: boolean;
+
+  /**
+   * What has happened to the old source: "deleted", "renamed", "hidden" (by a later mount) or "unmounted" (its file system).
+   *
+   * @generated from field: string cause = 4;
+   */
+  cause: string;
+
+  /**
+   * For "renamed" its path now, for "hidden" the later mount's mount point, and for "unmounted" what was mounted. Empty if unknown.
+   *
+   * @generated from field: string location = 5;
+   */
+  location: string;
+
+  /**
+   * Whether the old source has files, or may have.
+   *
+   * @generated from field: bool has_files = 6;
+   */
+  hasFiles: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.ReplacedMount.
+ * Use `create(ReplacedMountSchema)` to create a new message.
+ */
+export const ReplacedMountSchema: GenMessage<ReplacedMount> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 3);
 
 /**
  * The virtual machine in which a workload was last started.
@@ -166,7 +225,7 @@ export type VirtualMachine = Message<"hypercore.v1.VirtualMachine"> & {
  * Use `create(VirtualMachineSchema)` to create a new message.
  */
 export const VirtualMachineSchema: GenMessage<VirtualMachine> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 3);
+  messageDesc(file_hypercore_v1_workload, 4);
 
 /**
  * @generated from message hypercore.v1.RestartRequest
@@ -190,7 +249,7 @@ export type RestartRequest = Message<"hypercore.v1.RestartRequest"> & {
  * Use `create(RestartRequestSchema)` to create a new message.
  */
 export const RestartRequestSchema: GenMessage<RestartRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 4);
+  messageDesc(file_hypercore_v1_workload, 5);
 
 /**
  * @generated from message hypercore.v1.RestartResponse
@@ -203,7 +262,7 @@ export type RestartResponse = Message<"hypercore.v1.RestartResponse"> & {
  * Use `create(RestartResponseSchema)` to create a new message.
  */
 export const RestartResponseSchema: GenMessage<RestartResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 5);
+  messageDesc(file_hypercore_v1_workload, 6);
 
 /**
  * @generated from message hypercore.v1.SuspendRequest
@@ -227,7 +286,7 @@ export type SuspendRequest = Message<"hypercore.v1.SuspendRequest"> & {
  * Use `create(SuspendRequestSchema)` to create a new message.
  */
 export const SuspendRequestSchema: GenMessage<SuspendRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 6);
+  messageDesc(file_hypercore_v1_workload, 7);
 
 /**
  * @generated from message hypercore.v1.SuspendResponse
@@ -240,7 +299,7 @@ export type SuspendResponse = Message<"hypercore.v1.SuspendResponse"> & {
  * Use `create(SuspendResponseSchema)` to create a new message.
  */
 export const SuspendResponseSchema: GenMessage<SuspendResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 7);
+  messageDesc(file_hypercore_v1_workload, 8);
 
 /**
  * @generated from message hypercore.v1.ResumeRequest
@@ -257,7 +316,7 @@ export type ResumeRequest = Message<"hypercore.v1.ResumeRequest"> & {
  * Use `create(ResumeRequestSchema)` to create a new message.
  */
 export const ResumeRequestSchema: GenMessage<ResumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 8);
+  messageDesc(file_hypercore_v1_workload, 9);
 
 /**
  * @generated from message hypercore.v1.ResumeResponse
@@ -270,7 +329,7 @@ export type ResumeResponse = Message<"hypercore.v1.ResumeResponse"> & {
  * Use `create(ResumeResponseSchema)` to create a new message.
  */
 export const ResumeResponseSchema: GenMessage<ResumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 9);
+  messageDesc(file_hypercore_v1_workload, 10);
 
 /**
  * @generated from message hypercore.v1.ExtendRequest
@@ -294,7 +353,7 @@ export type ExtendRequest = Message<"hypercore.v1.ExtendRequest"> & {
  * Use `create(ExtendRequestSchema)` to create a new message.
  */
 export const ExtendRequestSchema: GenMessage<ExtendRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 10);
+  messageDesc(file_hypercore_v1_workload, 11);
 
 /**
  * @generated from message hypercore.v1.ExtendResponse
@@ -313,7 +372,7 @@ export type ExtendResponse = Message<"hypercore.v1.ExtendResponse"> & {
  * Use `create(ExtendResponseSchema)` to create a new message.
  */
 export const ExtendResponseSchema: GenMessage<ExtendResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 11);
+  messageDesc(file_hypercore_v1_workload, 12);
 
 /**
  * @generated from message hypercore.v1.ForwardPortStart
@@ -335,7 +394,7 @@ export type ForwardPortStart = Message<"hypercore.v1.ForwardPortStart"> & {
  * Use `create(ForwardPortStartSchema)` to create a new message.
  */
 export const ForwardPortStartSchema: GenMessage<ForwardPortStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 12);
+  messageDesc(file_hypercore_v1_workload, 13);
 
 /**
  * @generated from message hypercore.v1.ForwardPortRequest
@@ -364,7 +423,7 @@ export type ForwardPortRequest = Message<"hypercore.v1.ForwardPortRequest"> & {
  * Use `create(ForwardPortRequestSchema)` to create a new message.
  */
 export const ForwardPortRequestSchema: GenMessage<ForwardPortRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 13);
+  messageDesc(file_hypercore_v1_workload, 14);
 
 /**
  * @generated from message hypercore.v1.ForwardPortResponse
@@ -381,7 +440,7 @@ export type ForwardPortResponse = Message<"hypercore.v1.ForwardPortResponse"> & 
  * Use `create(ForwardPortResponseSchema)` to create a new message.
  */
 export const ForwardPortResponseSchema: GenMessage<ForwardPortResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 14);
+  messageDesc(file_hypercore_v1_workload, 15);
 
 /**
  * @generated from message hypercore.v1.StreamLogsRequest
@@ -443,7 +502,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
  * Use `create(StreamLogsRequestSchema)` to create a new message.
  */
 export const StreamLogsRequestSchema: GenMessage<StreamLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 15);
+  messageDesc(file_hypercore_v1_workload, 16);
 
 /**
  * @generated from message hypercore.v1.LogChunk
@@ -477,7 +536,7 @@ export type LogChunk = Message<"hypercore.v1.LogChunk"> & {
  * Use `create(LogChunkSchema)` to create a new message.
  */
 export const LogChunkSchema: GenMessage<LogChunk> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 16);
+  messageDesc(file_hypercore_v1_workload, 17);
 
 /**
  * @generated from message hypercore.v1.WindowSize
@@ -499,7 +558,7 @@ export type WindowSize = Message<"hypercore.v1.WindowSize"> & {
  * Use `create(WindowSizeSchema)` to create a new message.
  */
 export const WindowSizeSchema: GenMessage<WindowSize> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 17);
+  messageDesc(file_hypercore_v1_workload, 18);
 
 /**
  * @generated from message hypercore.v1.ExecStart
@@ -562,7 +621,7 @@ export type ExecStart = Message<"hypercore.v1.ExecStart"> & {
  * Use `create(ExecStartSchema)` to create a new message.
  */
 export const ExecStartSchema: GenMessage<ExecStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 18);
+  messageDesc(file_hypercore_v1_workload, 19);
 
 /**
  * @generated from message hypercore.v1.ExecRequest
@@ -619,7 +678,7 @@ export type ExecRequest = Message<"hypercore.v1.ExecRequest"> & {
  * Use `create(ExecRequestSchema)` to create a new message.
  */
 export const ExecRequestSchema: GenMessage<ExecRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 19);
+  messageDesc(file_hypercore_v1_workload, 20);
 
 /**
  * @generated from message hypercore.v1.ExecResponse
@@ -662,7 +721,7 @@ export type ExecResponse = Message<"hypercore.v1.ExecResponse"> & {
  * Use `create(ExecResponseSchema)` to create a new message.
  */
 export const ExecResponseSchema: GenMessage<ExecResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 20);
+  messageDesc(file_hypercore_v1_workload, 21);
 
 /**
  * @generated from message hypercore.v1.ExecSyncRequest
@@ -715,7 +774,7 @@ export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
  * Use `create(ExecSyncRequestSchema)` to create a new message.
  */
 export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 21);
+  messageDesc(file_hypercore_v1_workload, 22);
 
 /**
  * All fields are always set, so that JSON has them even if they are zero or empty.
@@ -755,7 +814,7 @@ export type ExecSyncResponse = Message<"hypercore.v1.ExecSyncResponse"> & {
  * Use `create(ExecSyncResponseSchema)` to create a new message.
  */
 export const ExecSyncResponseSchema: GenMessage<ExecSyncResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 22);
+  messageDesc(file_hypercore_v1_workload, 23);
 
 /**
  * Error detail of an Exec whose command could not be started.
@@ -776,7 +835,7 @@ export type ExecStartFailure = Message<"hypercore.v1.ExecStartFailure"> & {
  * Use `create(ExecStartFailureSchema)` to create a new message.
  */
 export const ExecStartFailureSchema: GenMessage<ExecStartFailure> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 23);
+  messageDesc(file_hypercore_v1_workload, 24);
 
 /**
  * @generated from message hypercore.v1.AttachStart
@@ -810,7 +869,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
  * Use `create(AttachStartSchema)` to create a new message.
  */
 export const AttachStartSchema: GenMessage<AttachStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 24);
+  messageDesc(file_hypercore_v1_workload, 25);
 
 /**
  * @generated from message hypercore.v1.AttachRequest
@@ -865,7 +924,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
  * Use `create(AttachRequestSchema)` to create a new message.
  */
 export const AttachRequestSchema: GenMessage<AttachRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 25);
+  messageDesc(file_hypercore_v1_workload, 26);
 
 /**
  * @generated from message hypercore.v1.AttachResponse
@@ -913,7 +972,7 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
  * Use `create(AttachResponseSchema)` to create a new message.
  */
 export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 26);
+  messageDesc(file_hypercore_v1_workload, 27);
 
 /**
  * @generated from message hypercore.v1.WatchEventsRequest
@@ -932,7 +991,7 @@ export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
  * Use `create(WatchEventsRequestSchema)` to create a new message.
  */
 export const WatchEventsRequestSchema: GenMessage<WatchEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 27);
+  messageDesc(file_hypercore_v1_workload, 28);
 
 /**
  * @generated from message hypercore.v1.WorkloadEvent
@@ -970,7 +1029,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
  * Use `create(WorkloadEventSchema)` to create a new message.
  */
 export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 28);
+  messageDesc(file_hypercore_v1_workload, 29);
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in

@@ -1,0 +1,122 @@
+/** Services that still have the old files of a path that was replaced while they were running. See docs/guides/files.md. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { canBeReplaced, replacedText } from "../../../../agent/spec/home/replaced_mounts.ts";
+import {
+  type InspectResponse,
+  type ReplacedMount,
+  WorkloadService,
+} from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { Semaphore } from "../../../../runtime/lib/locks.ts";
+import type { Api } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import type { Paragraph } from "../question.ts";
+
+/** Maximum number of replicas that are inspected at the same time. */
+const MAX_PARALLEL = 16;
+/** Time for which a replica's node may take to respond, in milliseconds. */
+const INSPECT_MS = 10_000;
+/** Codes of a replica that is gone, or whose node does not respond. That must not keep the other services from being deployed. */
+const ABSENT = [Code.NotFound, Code.Unavailable, Code.DeadlineExceeded];
+
+/** A replaced mount of a replica. */
+export interface StaleMount {
+  service: string;
+  workloadId: string;
+  mount: ReplacedMount;
+}
+
+/**
+ * Returns the services that a deployment must recreate for their replaced mounts, and its part of the question. Call it once the services
+ * have their final mounts. Throws {@linkcode CommandError} if one would switch away from an unmounted file system.
+ */
+export async function planReplacedMounts(
+  deployment: Deployment,
+): Promise<{ services: string[]; paragraph?: Paragraph }> {
+  const { project: { application }, known, services } = deployment;
+  if (!known.isDeployed || application.merge?.keepsExisting) return { services: [] };
+  const volumes = [application.folders, known.folders].flatMap((folders) => folders?.volumes ?? []);
+  const planned = application.services.filter(({ name }) => services.length === 0 || services.includes(name))
+    .flatMap(({ name, template }) => template!.mounts.map((mount) => ({ service: name, mount })))
+    .filter(({ mount }) => canBeReplaced(mount));
+  const replicas = await inspectReplicas(application.name, {
+    ...deployment,
+    services: planned.map(({ service }) => service),
+  });
+  // With another source in the Compose file, the owner has chosen what the service gets.
+  const stale = replicas.flatMap(staleMountsOf).filter(({ service, mount: { source, target } }) =>
+    planned.some(({ mount, ...each }) =>
+      each.service === service && mount.target === target &&
+      // A node other than the home node reports the path in the volume.
+      (realPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
+    )
+  );
+  requireMounted(stale, { ...deployment, application: application.name });
+  return { services: [...new Set(stale.map(({ service }) => service))], paragraph: paragraphOf(stale) };
+}
+
+/** Returns what the nodes say about the replicas of these services, without the replicas whose nodes do not respond. */
+export async function inspectReplicas(
+  application: string,
+  { services, api, action }: { services: readonly string[]; api: Api; action: string },
+): Promise<InspectResponse[]> {
+  const state = services.length === 0 ? undefined : await findApplication(api, application);
+  const ids = (state?.services ?? []).filter(({ name }) => services.includes(name))
+    .flatMap(({ workloadIds }) => workloadIds);
+  const calls = new Semaphore(MAX_PARALLEL);
+  const inspect = (id: string) =>
+    api.client(WorkloadService).inspect({ id }, { timeoutMs: INSPECT_MS }).catch((error) =>
+      ABSENT.includes(ConnectError.from(error).code) ? undefined : api.failure(action)(error)
+    );
+  const found = await Promise.all(ids.map((id) => calls.run(() => inspect(id))));
+  return found.filter((each) => each !== undefined);
+}
+
+/** Returns the replaced mounts of a replica. Nodes of version 0.4.0 report none. */
+export function staleMountsOf({ workload, replacedMounts }: InspectResponse): StaleMount[] {
+  const { id, sourceRequest } = workload!;
+  return replacedMounts.map((mount) => ({
+    service: sourceRequest!.replica?.service ?? id,
+    workloadId: id,
+    mount,
+  }));
+}
+
+/** Throws {@linkcode CommandError} if a new start would give a service the directory beneath an unmounted file system. */
+export function requireMounted(
+  stale: readonly StaleMount[],
+  { application, action }: { application: string; action: string },
+): void {
+  const unmounted = stale.find(({ mount }) => mount.cause === "unmounted");
+  if (unmounted === undefined) return;
+  const { service, mount } = unmounted;
+  throw new CommandError(printable(
+    `${action}: ${service} ${replacedText(mount)}. Mount that file system again. ` +
+      `If the service is to use what is at that path now, first run "hypercore stop ${application}/${service}"`,
+    Infinity,
+  ));
+}
+
+function paragraphOf(stale: readonly StaleMount[]): Paragraph | undefined {
+  if (stale.length === 0) return undefined;
+  const leavesFiles = ({ mount }: StaleMount) => !mount.isReadOnly && mount.hasFiles;
+  const lines = stale.map((each) => {
+    const { service, workloadId, mount } = each;
+    const text = `${service} ${replacedText(mount)}`;
+    if (!leavesFiles(each)) return `= ${text}; it is recreated`;
+    const hasPath = mount.cause === "renamed" && mount.location !== "";
+    const advice = hasPath
+      ? ""
+      : `; to save them first, run "hypercore cp ${workloadId}:${mount.target} DIRECTORY"`;
+    return `! ${text}; it is recreated without the files there${advice}`;
+  });
+  return {
+    text: Array.from(new Set(lines), (line) => `${printable(line, Infinity)}\n`).join(""),
+    needsConsent: stale.some(leavesFiles),
+    isOnce: true,
+  };
+}

@@ -1,0 +1,77 @@
+import assert from "node:assert/strict";
+import { MountCalls } from "../../../runtime/userns/mount_calls.ts";
+import type { LiveAgent } from "../support/live_agent.ts";
+
+/** Steps in which the sources of a running service's mounts change. `image` is a busybox. */
+export async function sourceSteps(
+  t: Deno.TestContext,
+  { agent, image }: { agent: LiveAgent; image: string },
+): Promise<void> {
+  const folder = `${agent.dir}/site`;
+  const disk = `${agent.dir}/site-disk`;
+  const web = {
+    image,
+    volumes: ["./html:/html:ro", "./data:/data", "./site.conf:/site.conf", `${disk}:/disk`],
+    stop_grace_period: "0s",
+    healthcheck: { test: "true", interval: "1s" },
+  };
+  const clone = async (page: string) => {
+    for (const name of ["html", "data"]) await Deno.mkdir(`${folder}/${name}`, { recursive: true });
+    await Deno.writeTextFile(`${folder}/compose.yaml`, JSON.stringify({ services: { web } }));
+    await Deno.writeTextFile(`${folder}/html/page`, "page");
+    await Deno.writeTextFile(`${folder}/site.conf`, page);
+  };
+  const cli = (...args: string[]) => agent.cli(["-f", `${folder}/compose.yaml`, ...args]);
+  const ok = (...args: string[]) => agent.ok("-f", `${folder}/compose.yaml`, ...args);
+  const read = (...paths: string[]) => agent.ok("exec", "site/web", "cat", ...paths);
+  const check = async () => (await agent.cli(["check", "site", "--json"])).out;
+  await Deno.mkdir(disk);
+  await Deno.writeTextFile(`${disk}/row`, "beneath");
+  await clone("one");
+  await ok("up", "--yes");
+
+  await t.step("up recreates a service whose project was deleted and cloned again", async () => {
+    await Deno.remove(folder, { recursive: true });
+    await clone("two");
+    assert.match(await check(), /web on \S+ still has the old \S+site\/html at \/html, which was deleted/);
+    assert.match(await ok("up"), /^~ web +recreate$/m);
+    assert.equal(await read("/html/page", "/site.conf"), "pagetwo");
+    assert.doesNotMatch(await check(), /still has the old/);
+    assert.match(await ok("up"), /^= web +keep$/m);
+  });
+
+  await t.step("up asks before it leaves the files of a writable mount behind", async () => {
+    await Deno.writeTextFile(`${folder}/site.conf.new`, "three");
+    await Deno.rename(`${folder}/site.conf.new`, `${folder}/site.conf`);
+    await Deno.writeTextFile(`${folder}/data/row`, "row");
+    await Deno.rename(`${folder}/data`, `${folder}/data.old`);
+    const { code, err } = await cli("up");
+    assert.equal(code, 2, err);
+    assert.match(err, /^! web still has the old \S+ at \/data, which was moved to \S+site\/data\.old;/m);
+    assert.match(err, /^= web still has the old \S+ at \/site\.conf, which was deleted or replaced;/m);
+    assert.equal(await read("/data/row", "/site.conf"), "rowtwo");
+  });
+
+  await t.step("up switches to a file system that was mounted, and never away from one", async () => {
+    const calls = new MountCalls();
+    {
+      using mounted = new DisposableStack();
+      await new Deno.Command("mount", { args: ["-t", "tmpfs", "site-disk", disk] }).output();
+      mounted.defer(() => calls.unmount(disk));
+      await Deno.writeTextFile(`${disk}/row`, "disk");
+      assert.match(await ok("up", "--yes"), /^! web .* at \/disk, which is now hidden .* "hypercore cp /m);
+      assert.equal(await read("/disk/row", "/site.conf"), "diskthree");
+    }
+    assert.match(await check(), /at \/disk, whose file system \(site-disk\) was unmounted/);
+    for (const args of [["up", "--yes", "--force-recreate"]]) {
+      const { code, err } = await cli(...args);
+      assert.equal(code, 1, err);
+      assert.match(err, /was unmounted\. Mount that file system again\. .* "hypercore stop site\/web"/);
+    }
+    assert.equal(await read("/disk/row"), "disk");
+    await agent.ok("stop", "site/web");
+    await ok("up");
+    assert.equal(await read("/disk/row"), "beneath");
+  });
+  await ok("down");
+}
