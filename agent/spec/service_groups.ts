@@ -30,6 +30,24 @@ export interface ServiceDependencies {
   dependenciesOf(replica: Pick<Replica, "application" | "service">): Dependency[];
 }
 
+/** Looks up which services write to a volume, also on a node that runs none of them yet. */
+export interface VolumeWriters {
+  /** Returns the {@linkcode writerCount} over all applications, and whether one of those that mount the volume is being rolled out. */
+  writersOf(volume: string): { count: number; isRollingOut: boolean };
+}
+
+/** Returns the number of replicas of these services that mount a volume writable. */
+export function writerCount(services: readonly Service[], volume: string): number {
+  return services
+    .filter(({ isDisabled, template }) =>
+      !isDisabled &&
+      template!.mounts.some(({ type, source, readOnly }) =>
+        type === "volume" && source === volume && !readOnly
+      )
+    )
+    .reduce((count, { replicas }) => count + (replicas || 1), 0);
+}
+
 /** Returns a text that is the same for all workloads of a group, and for no others. */
 export function groupKey(id: string, replica: Replica | undefined, groups: ServiceGroups): string {
   const { volumes = [], services = [] } = replica ? groups.groupOf(replica) : {};

@@ -15,7 +15,7 @@ import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
-import type { ServiceDependencies, ServiceGroups } from "../spec/service_groups.ts";
+import type { ServiceDependencies, ServiceGroups, VolumeWriters } from "../spec/service_groups.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { BackupRecords } from "./backups/backup_records.ts";
@@ -132,6 +132,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
     apps:
       & ServiceGroups
       & ServiceDependencies
+      & VolumeWriters
       & CoversOptions["apps"]
       & ShareImagesOptions["apps"]
       & ReadFoldersOptions["apps"]

@@ -90,6 +90,14 @@ export interface DeletedSpace {
 /** Maximum size of the journal of a file system. */
 export const MAX_JOURNAL_BYTES = 64 << 20;
 
+/**
+ * What a crash leaves of writes that were not synced; see "Files after a crash" in docs/explanations/mirrors.md.
+ *
+ * - `ordered`: a file that was replaced by a rename has its old or its new content. A log can end in zeros.
+ * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes twice the round trips.
+ */
+export type DataMode = "ordered" | "journaled";
+
 /** State of a mounted file system. */
 export interface FileSystemState {
   /** Capacity to which the file system has been grown, bytes. Less than that of its copy while a resize is incomplete. */
@@ -98,6 +106,8 @@ export interface FileSystemState {
   isDamaged: boolean;
   /** Whether this node may grow it while it is mounted. */
   growsMounted: boolean;
+  /** Absent for a mount that 0.4.0 has made, which gives the guarantees of neither mode. */
+  dataMode?: DataMode;
 }
 
 /** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/explanations/mirrors.md. */
@@ -117,8 +127,9 @@ export interface Holder {
    * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then
    * leaves nothing mounted.
    * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then has neither stamps nor heartbeats.
+   * `dataMode` is `ordered` by default, and cannot change until the unmount.
    */
-  mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
+  mount(peers: readonly Peer[], identity?: MountIdentity, options?: { dataMode?: DataMode }): Promise<void>;
   /** Reports whether the kernel has noted an error in the unmounted file system since its last check. */
   hasErrors(): Promise<boolean>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */

@@ -14,7 +14,7 @@ import { liveMountsIn, openMount } from "../covers/layers.ts";
 import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
-import type { FileSystemState } from "./contract.ts";
+import type { DataMode, FileSystemState } from "./contract.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
 import {
   deleteUnusedLoops,
@@ -38,6 +38,13 @@ const SECTOR_BYTES = 512;
 export const FILES = "data";
 /** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
 const DAMAGED = "errors=continue";
+/**
+ * Mount options of each mode. With the default `dioread_nolock`, a rename can become durable before the content of its file.
+ *
+ * `journal_async_commit` would save the additional round trips of `data=journal`, but is not safe with `metadata_csum`. If a crash leaves
+ * the last transaction with its commit block and without one of its other blocks, the kernel refuses to mount the file system.
+ */
+const DATA_OPTIONS: Record<DataMode, string[]> = { ordered: ["dioread_lock"], journaled: ["data=journal"] };
 /** Size of a block of the file system, bytes, and the most blocks that ext4 reserves for itself. */
 const [EXT4_BLOCK_BYTES, RESERVED_BLOCKS] = [4_096, 4_096];
 /** Mount option during a growth. With `noinit_itable` the kernel would zero all new inode tables at once; the number slows its lazy zeroing. */
@@ -94,12 +101,13 @@ export class FileSystem {
   async mount(
     capacityBytes: number,
     signal: AbortSignal,
-    { loopMode }: { loopMode: LoopMode },
+    { loopMode, dataMode }: { loopMode: LoopMode; dataMode: DataMode },
   ): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
       signal.throwIfAborted();
-      await untilAborted(mountOnLoop(this.#device, { at: this.#root, mode: loopMode }), signal);
+      const options = DATA_OPTIONS[dataMode];
+      await untilAborted(mountOnLoop(this.#device, { at: this.#root, mode: loopMode, options }), signal);
       await untilAborted(this.#shortenQueue(loopMode), signal);
       await this.#reuseFreedBlocks();
       return await untilAborted(readSuperblock(this.#loopDevice), signal);
@@ -201,11 +209,9 @@ export class FileSystem {
   /** Returns the state; undefined without a mount. */
   async state(): Promise<FileSystemState | undefined> {
     if (!this.isMounted) return undefined;
-    const [{ filledBytes }, isDamaged] = await Promise.all([
-      readSuperblock(this.#loopDevice),
-      this.#isDamaged(),
-    ]);
-    return { filledBytes, isDamaged, growsMounted: mayGrowMounted() };
+    const [{ filledBytes }, options] = await Promise.all([readSuperblock(this.#loopDevice), this.#options()]);
+    const isDamaged = options.includes(DAMAGED);
+    return { filledBytes, isDamaged, growsMounted: mayGrowMounted(), dataMode: dataModeOf(options) };
   }
 
   /** Reports whether the kernel refuses writes after an error. The mount's flags do not show that on all kernels. */
@@ -381,7 +387,12 @@ export class FileSystem {
   }
 
   async #isDamaged(): Promise<boolean> {
-    return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).includes(DAMAGED);
+    return (await this.#options()).includes(DAMAGED);
+  }
+
+  /** Returns all mount options that are in effect, including the defaults. */
+  async #options(): Promise<string[]> {
+    return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).split("\n");
   }
 
   /** Runs `work` on the root directory. Rejects as soon as `signal` aborts, also if the volume stalls. */
@@ -441,4 +452,9 @@ export async function requireFiles(root: ForeignFile): Promise<void> {
 function mayGrowMounted(): boolean {
   const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
   return (BigInt(`0x${effective}`) >> CAP_SYS_RESOURCE & 1n) === 1n;
+}
+
+function dataModeOf(options: readonly string[]): DataMode | undefined {
+  if (options.includes("data=journal")) return "journaled";
+  return options.includes("dioread_nolock") ? undefined : "ordered";
 }

@@ -39,7 +39,6 @@ import { WriteRate } from "./path/write_rate.ts";
 import { openLink, type PeerLink } from "./peer_link.ts";
 import { withRecentWrites, WriteTracking } from "./recent/tracking.ts";
 import { Snapshots } from "./snapshot/snapshots.ts";
-import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
 import { readSuperblock } from "./superblock.ts";
 import { switchBackEnd } from "./switch.ts";
@@ -152,7 +151,7 @@ export class HolderStack implements Holder, Disposable {
     return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back.slowPeers });
   }
 
-  mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
+  mount(...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Holder["mount"]>): Promise<void> {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
       await this.#mirror.close();
@@ -167,7 +166,7 @@ export class HolderStack implements Holder, Disposable {
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
-          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode }),
+          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode, dataMode }),
           scope.signal,
         ).catch(async (error) => {
           const hasDataPath = !scope.signal.aborted && await this.#front.daemon.process() !== undefined;

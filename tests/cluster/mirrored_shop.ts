@@ -26,6 +26,8 @@ export class MirroredShop implements AsyncDisposable {
   nodes: TestNode[] = [];
   /** The `min_copies` that a deploy asks for; zero for none. */
   minCopies = 0;
+  /** Further services of a deploy that mount the database's volume. */
+  sharers: { name: string; readOnly: boolean }[] = [];
 
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
   async start(
@@ -87,7 +89,11 @@ export class MirroredShop implements AsyncDisposable {
       volumeMinCopies: this.minCopies,
       health: { test: ["CMD", "true"], startIntervalMs: 1_000 },
     };
-    const application = { name, services: [{ name: "db", template }] };
+    const sharers = this.sharers.map(({ name, readOnly }) => ({
+      name,
+      template: { ...template, mounts: [{ ...mounts[0], readOnly }] },
+    }));
+    const application = { name, services: [{ name: "db", template }, ...sharers] };
     const messages = await Array.fromAsync(clientOf(this.nodes[0], AppService).deploy({ application }));
     return messages.flatMap(({ event }) => event.case === "plan" ? event.value.warnings : []);
   }

@@ -6,6 +6,8 @@ import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { writerCount } from "../../spec/service_groups.ts";
+import { dataModeFor, suffices } from "../../storage/mirrors/core/data_mode.ts";
 import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -107,6 +109,7 @@ export class AppCopies {
         ...reduced.size > 0 ? [loss] : [],
         ...isChanged && copies === 0 ? [dropped] : [],
         ...this.#lackOfPorts(revision),
+        ...this.#newlyShared(revision, before),
       ],
     };
   }
@@ -147,6 +150,22 @@ export class AppCopies {
         request: create(ConvertVolumesRequestSchema, { mounts, copies, minCopies }),
       };
     });
+  }
+
+  /** Returns a warning for each disk image that gets a second writer, and is therefore mounted again; see `Conversions.remountIfShared`. */
+  #newlyShared(revision: AppRevision, before: AppRevision | undefined): string[] {
+    const servicesOf = (each?: AppRevision) => each?.services.map(({ service }) => service!) ?? [];
+    const modeIn = (each: AppRevision | undefined, name: string) =>
+      dataModeFor(name, writerCount(servicesOf(each), name));
+    const names = new Set(servicesOf(before).flatMap(({ template }) => requestedVolumes(template!)));
+    return this.#registers([...names])
+      .filter((register) =>
+        hasImage(register) && !suffices(modeIn(before, register.name), modeIn(revision, register.name))
+      )
+      .map(({ name }) =>
+        `volume ${name} gets a second writer, so it will journal its data, which slows commits down; ` +
+        "for that, its services may restart once after the deployment"
+      );
   }
 
   /** Returns a warning if the mirrors of the volumes that a revision names would not all get a port. */

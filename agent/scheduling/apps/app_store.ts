@@ -30,7 +30,12 @@ import type { Amount, Quota, QuotaLevel } from "../../cluster/records/core/quota
 import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { SEALING_BYTES } from "../../cluster/records/wire.ts";
-import type { ServiceGroup, ServiceGroups } from "../../spec/service_groups.ts";
+import {
+  type ServiceGroup,
+  type ServiceGroups,
+  type VolumeWriters,
+  writerCount,
+} from "../../spec/service_groups.ts";
 import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { applicationAddresses } from "./check_application.ts";
@@ -82,7 +87,7 @@ export interface Growth {
 
 /** Typed access to the records of applications, which all members store. */
 export class AppStore
-  implements AddressOwners, ServiceGroups, StoredRules, Pick<StoredRequests, "templateOf"> {
+  implements AddressOwners, ServiceGroups, VolumeWriters, StoredRules, Pick<StoredRequests, "templateOf"> {
   readonly #records: RecordStore;
   readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();
@@ -227,6 +232,20 @@ export class AppStore
   /** Returns the group of an application's services that has a volume; undefined if none has. */
   groupWith(application: string, volume: string): ServiceGroup | undefined {
     return this.#groupsOf(application).find(({ volumes }) => volumes.includes(volume));
+  }
+
+  /** See {@linkcode VolumeWriters.writersOf}. During a rollout it counts the services of both revisions. */
+  writersOf(volume: string): { count: number; isRollingOut: boolean } {
+    const writers = { count: 0, isRollingOut: false };
+    for (const application of this.#names) {
+      const group = this.groupWith(application, volume);
+      if (group === undefined) continue;
+      const rollout = this.rollout(application)?.value;
+      writers.count += writerCount(group.services, volume);
+      writers.isRollingOut ||= rollout?.phase === "rolling" ||
+        rollout?.revision !== this.record(application)?.revision;
+    }
+    return writers;
   }
 
   #groupsOf(application: string): readonly ServiceGroup[] {

@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
-import type { ServiceDependencies } from "../../spec/service_groups.ts";
+import type { ServiceDependencies, VolumeWriters } from "../../spec/service_groups.ts";
 import type { VolumeOperations } from "../volumes/operations.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeCopies } from "../volumes/volume_copies.ts";
@@ -35,7 +35,7 @@ export interface MirrorContext {
     WorkloadManager,
     "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "awaitUsers"
   >;
-  apps: ServiceDependencies;
+  apps: ServiceDependencies & VolumeWriters;
   takeoverQueue: TakeoverQueue;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;

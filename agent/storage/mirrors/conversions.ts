@@ -6,7 +6,9 @@ import { imageUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
 import { ROOM_CHECK_MS } from "../volumes/folder_copies.ts";
+import type { Workload } from "../../workloads/workload.ts";
 import { type MirrorContext, refusal } from "./context.ts";
+import { suffices } from "./core/data_mode.ts";
 import { amend, beginMirroring, endMirroring } from "./core/steps.ts";
 import type { Sizing } from "./sizing.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -30,8 +32,10 @@ export class Conversions {
   readonly #mount: VolumeMount;
   readonly #sizing: Sizing;
   readonly #turn = new Semaphore(1);
-  /** Number of running {@linkcode convert} calls. They wait for starting workloads, so a start must not wait for them. */
+  /** Number of running calls that stop the workloads. They wait for starting workloads, so a start must not wait for them. */
   #interrupting = 0;
+  /** Workloads that may have passed {@linkcode remountUnused}. Their processes can run before they report a container. */
+  readonly #admitted = new WeakSet<Workload>();
   #failedGrowth: Error | undefined;
   #expectedBytes = 0;
 
@@ -61,13 +65,52 @@ export class Conversions {
   }
 
   /** Converts a volume that may be in use. Its workloads restart. */
-  async convert(): Promise<void> {
-    this.#interrupting++;
+  convert(): Promise<void> {
+    return this.#interrupt(() => this.#convert((work) => this.#withoutUsers(work)));
+  }
+
+  /**
+   * Mounts a volume again that has got a second writer, because ext4 cannot change the data mode of a mount. Its workloads restart, so
+   * this waits for the end of their rollout. It leaves a mount of 0.4.0 to {@linkcode remountUnused}, because an upgrade restarts nothing.
+   */
+  async remountIfShared(): Promise<void> {
+    const { apps, note } = this.#context;
+    const { name } = this.#mount;
+    if (await this.insufficientMode() !== "ordered" || apps.writersOf(name).isRollingOut) return;
+    await this.#interrupt(async () => {
+      if (await this.insufficientMode() === undefined) return;
+      await this.#withoutUsers(() => this.#remount());
+      note(
+        `the services of volume "${name}" have restarted, because it now has several writers and journals its data`,
+      );
+    });
+  }
+
+  /** Mounts the volume again before a workload is created, if its data mode does not suffice and no workload can have its files open. */
+  async remountUnused(): Promise<void> {
+    const { manager, directories } = this.#context;
+    const { name } = this.#mount;
+    const isUnused = () =>
+      this.#interrupting === 0 && !directories.reserved.has(name) &&
+      manager.usersOf(name).every((user) =>
+        user.container === undefined && user.record.takenFrom === undefined && !this.#admitted.has(user)
+      );
     try {
-      await this.#turn.run(() => this.#convert((work) => this.#withoutUsers(work)));
+      if (await this.insufficientMode() === undefined || !isUnused()) return;
+      await this.#turn.run(() => this.#remount());
     } finally {
-      this.#interrupting--;
+      for (const user of manager.usersOf(name)) this.#admitted.add(user);
     }
+  }
+
+  /** Returns the mode of the present mount if a new mount would give more guarantees; undefined otherwise. */
+  async insufficientMode(): Promise<"ordered" | "of-0.4.0" | undefined> {
+    const mount = this.#mount;
+    const state = mount.isOpen ? await mount.copy.holder.fileSystem() : undefined;
+    if (state === undefined || state.isDamaged || suffices(state.dataMode, mount.wantedDataMode)) {
+      return undefined;
+    }
+    return state.dataMode === undefined ? "of-0.4.0" : "ordered";
   }
 
   /** Converts a volume before its only workload starts, unless {@linkcode convert} is already running. An empty one gets room for `expectedBytes`. */
@@ -84,6 +127,16 @@ export class Conversions {
   /** Resolves once the conversions that have begun are over. */
   idle(signal?: AbortSignal): Promise<void> {
     return this.#turn.run(() => Promise.resolve(), signal);
+  }
+
+  /** Runs `work`, which stops the workloads, in its turn. */
+  async #interrupt(work: () => Promise<void>): Promise<void> {
+    this.#interrupting++;
+    try {
+      await this.#turn.run(work);
+    } finally {
+      this.#interrupting--;
+    }
   }
 
   async #convert(pause: Pause): Promise<void> {

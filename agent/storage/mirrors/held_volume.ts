@@ -38,6 +38,10 @@ const MAX_WAIT_MS = LEASE_MS;
 /** Time for which a mount may lack `min_copies` although enough nodes with copies are reachable, milliseconds. */
 const MAX_SHORT_MS = 10_000;
 
+const OLD_MOUNT_WARNING =
+  "it is still mounted as version 0.4.0 did, so a failover can leave zeros in files that were not synced; " +
+  'to mount it again, run "hypercore down" and "hypercore up" for its application, or move its workloads';
+
 /** A periodic part of the supervision. Its runs do not overlap, and it holds up no other one. */
 interface Task {
   /** Longest pause between two runs, and that after a failure if it differs; milliseconds. */
@@ -77,6 +81,8 @@ export class HeldVolume {
     },
   };
   #hasEnded = false;
+  /** Whether the latest upkeep has found a mount that 0.4.0 has made. */
+  #hasOldMount = false;
   /** Why the volume must not be mounted now. */
   #blocked: string | undefined;
   /** Times of a monotonic clock, milliseconds. */
@@ -117,7 +123,8 @@ export class HeldVolume {
     const waiting = filling
       ? `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`
       : fetching?.status;
-    const warnings = [repairs.problem, this.#tasks.upkeep.failure, this.#tasks.compare.failure];
+    const oldMount = this.#hasOldMount ? OLD_MOUNT_WARNING : undefined;
+    const warnings = [repairs.problem, this.#tasks.upkeep.failure, this.#tasks.compare.failure, oldMount];
     return {
       problem: this.#blocked ?? waiting ?? this.#tasks.watch.failure ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
@@ -424,6 +431,8 @@ export class HeldVolume {
     }
     if (this.usage !== undefined && this.#mayRepair && !this.isLeaving) await this.sizing.review(this.usage);
     if (!this.#isBusy) await conversions.convertIfDue();
+    if (!this.#isBusy) await conversions.remountIfShared();
+    this.#hasOldMount = await conversions.insufficientMode() === "of-0.4.0";
   }
 
   get #isComparisonDue(): boolean {

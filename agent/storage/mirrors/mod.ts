@@ -22,7 +22,7 @@ import { hasImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { compareValues } from "../volumes/core/register.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { ServiceDependencies, ServiceGroups } from "../../spec/service_groups.ts";
+import type { ServiceDependencies, ServiceGroups, VolumeWriters } from "../../spec/service_groups.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
@@ -67,7 +67,7 @@ export interface MirrorsOptions
   cluster: Cluster;
   records: Pick<Records, "get" | "put">;
   volumes: NodeVolumes;
-  apps: ServiceGroups & ServiceDependencies;
+  apps: ServiceGroups & ServiceDependencies & VolumeWriters;
   /** Moves a workload with its group to any other node, and yields the steps. */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
   fitness: GroupFitness;

@@ -119,6 +119,9 @@ export class SettingsManager {
       for (const name of volumeNames(request.mounts)) {
         await this.#starts.run(name, async () => {
           const volume = this.#held.find(name);
+          await volume?.conversions.remountUnused().catch((error) =>
+            log.warn("cannot change the data mode of a volume yet", { volume: name, reason: reasonOf(error) })
+          );
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
           // Another workload of the group may have changed the settings of a volume that was just filled.

@@ -3,6 +3,7 @@ import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   type BlockCopy,
+  type DataMode,
   type DataPath,
   FileSystemError,
   type HolderState,
@@ -24,6 +25,7 @@ import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
+import { dataModeFor } from "./core/data_mode.ts";
 import { hasRepeatedError, isDisputed, isErrorOnRecord } from "./core/disputes.ts";
 import {
   type Effect,
@@ -114,6 +116,11 @@ export class VolumeMount {
     return this.#mounted !== undefined;
   }
 
+  /** The mode that the next mount gets. */
+  get wantedDataMode(): DataMode {
+    return dataModeFor(this.name, this.#context.apps.writersOf(this.name).count);
+  }
+
   /** Whether the mount waits for a mirror's data, while the mirrors could serve the volume without this copy. */
   get shouldFailOver(): boolean {
     const { fetching, value } = this;
@@ -168,7 +175,7 @@ export class VolumeMount {
           return await files.remove(primary.copyId);
         }
         if (await files.has(primary.copyId)) await directory.dropPlain();
-        await (continued ? this.copy.holder.mount([], continued) : this.#mount());
+        await (continued ? this.#mountCopy([], continued) : this.#mount());
       }
       this.#isUninterrupted = true;
       await this.copy.holder.bind(directory.data);
@@ -583,7 +590,7 @@ export class VolumeMount {
         return await (effect.isNeeded ? this.#fill(effect.mirror) : this.#equalizeBriefly(effect.mirror));
       case "mount":
         this.#isUnfinished = this.#isUninterrupted = true;
-        return await this.copy.holder.mount(effect.mirrors.map((each) => this.peer(each)), effect.identity);
+        return await this.#mountCopy(effect.mirrors, effect.identity);
       case "serve":
         this.#isUnfinished = true;
         await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
@@ -594,6 +601,11 @@ export class VolumeMount {
         return { isClean };
       }
     }
+  }
+
+  #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
+    const peers = mirrors.map((each) => this.peer(each));
+    return this.copy.holder.mount(peers, identity, { dataMode: this.wantedDataMode });
   }
 
   /** If the flush stalls, the volume stays open, so that its supervision can drop the mirror that is the cause. */

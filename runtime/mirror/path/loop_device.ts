@@ -23,11 +23,13 @@ const LONG_REQUEST_KB = 1_024;
 const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 /** Number of random devices that a mount tries. */
 const CANDIDATES = 4;
+/** Options of every mount. Zeroing the inode tables would only fill the sparse files. */
+const COMMON_OPTIONS = ["nosuid", "nodev", "noinit_itable", "errors=remount-ro"];
 
 /**
  * Mounts the file $0 at $1 in the mode $2 with the options $3, on the first usable one of the remaining arguments, which losetup creates. `mount -o loop`
  * would ask each loop device for its file, and so wait for any other volume that hangs. The kernel defers the detachment until the
- * last unmount. Zeroing the inode tables would only fill the sparse files.
+ * last unmount.
  */
 const MOUNT_SCRIPT = /* sh */ `at=$1 mode=$2 options=$3 loop=; shift 3
 for wanted; do
@@ -36,23 +38,29 @@ done
 for wanted; do [ -n "$loop" ] || loop=$(losetup --show "$wanted" -- "$0"); done
 [ -n "$loop" ] || exit
 trap 'losetup --detach "$loop"' EXIT
-mount -t ext4 -o "nosuid,nodev,noinit_itable,errors=remount-ro$options" -- "$loop" "$at"`;
+mount -t ext4 -o "$options" -- "$loop" "$at"`;
 
 /**
  * Mounts the ext4 file system in `file`. Takes a shared device if new ones do not appear in /dev, and buffers if the kernel refuses direct
  * I/O. It cannot be canceled, which would leave the device attached, but ends with the front end. With `hasStableNumber`, the
- * same path gets the same device each time, if that is free. Throws `failed`.
+ * same path gets the same device each time, if that is free. `options` are further mount options. Throws `failed`.
  */
 export function mountOnLoop(
   file: string,
-  { at, mode, hasStableNumber }: { at: string; mode: LoopMode; hasStableNumber?: boolean },
+  { at, mode, options = [], hasStableNumber }: {
+    at: string;
+    mode: LoopMode;
+    options?: readonly string[];
+    hasStableNumber?: boolean;
+  },
 ): Promise<void> {
   const own = Array.from({ length: CANDIDATES }, () => `/dev/loop${randomInt(FIRST_NUMBER, END_NUMBER)}`);
   if (hasStableNumber) {
     const hash = createHash("sha256").update(file).digest().readUInt32BE();
     own.unshift(`/dev/loop${FIRST_NUMBER + hash % (END_NUMBER - FIRST_NUMBER)}`);
   }
-  return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, firstFitOptions(), ...own, "--find"]);
+  const allOptions = [...COMMON_OPTIONS, ...firstFitOptions(), ...options].join(",");
+  return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, allOptions, ...own, "--find"]);
 }
 
 /** Shortens the queue of a device such as `loop8192`. Waits for its pending requests. Throws if the device is shared, or sysfs refuses. */
@@ -89,10 +97,10 @@ export async function deleteUnusedLoops(calls: SystemCalls): Promise<void> {
   await allDone(unused.map((name) => calls.deleteLoop(control.fd, numberOf(name))));
 }
 
-/** Returns mount options, each after a comma, with which ext4 takes the first free blocks and loads no others. Before Linux 5.13 it always does. */
-function firstFitOptions(): string {
+/** Returns mount options with which ext4 takes the first free blocks and loads no others. Before Linux 5.13 it always does. */
+function firstFitOptions(): string[] {
   const [major, minor] = Deno.osRelease().split(".").map((part) => parseInt(part));
-  return (major - 5 || minor - 13) >= 0 ? ",mb_optimize_scan=0,no_prefetch_block_bitmaps" : "";
+  return (major - 5 || minor - 13) >= 0 ? ["mb_optimize_scan=0", "no_prefetch_block_bitmaps"] : [];
 }
 
 function isOwn(name: string): boolean {

@@ -4,6 +4,7 @@ import { allDone, sleep, untilAborted } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { Semaphore } from "../../lib/locks.ts";
 import {
+  type DataMode,
   type FileSystemState,
   type Holder,
   type HolderState,
@@ -42,6 +43,7 @@ interface Mount {
   /** The channels to the peers that get the writes but do not count, by their ids. A new back end has a new map. */
   learners: Map<string, MemoryChannel>;
   filledBytes: number;
+  dataMode?: DataMode;
   limitBytes?: number;
   isReadOnly?: boolean;
   /** The directory of `bind`. */
@@ -79,7 +81,9 @@ export class MemoryHolder implements Holder {
       !this.#copy.image.isFrozen;
   }
 
-  async mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
+  async mount(
+    ...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Holder["mount"]>
+  ): Promise<void> {
     if (this.isActive) throw refusal("it is mounted already");
     const { image, mirror } = this.#copy;
     const filledBytes = image.capacityBytes;
@@ -90,6 +94,7 @@ export class MemoryHolder implements Holder {
       isChanging: true,
       learners: new Map(),
       filledBytes,
+      dataMode,
       ended,
     };
     try {
@@ -120,6 +125,11 @@ export class MemoryHolder implements Holder {
     }
   }
 
+  /** Makes the mount look like one that 0.4.0 has made. */
+  forgetDataMode(): void {
+    this.#requireMount().dataMode = undefined;
+  }
+
   /** Lets the mount report an error of its file system. */
   raiseError(): void {
     this.#requireMount().isReadOnly = true;
@@ -137,7 +147,13 @@ export class MemoryHolder implements Holder {
 
   fileSystem(): Promise<FileSystemState | undefined> {
     return Promise.resolve(
-      this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false, growsMounted: true },
+      this.#mount &&
+        {
+          filledBytes: this.#mount.filledBytes,
+          isDamaged: false,
+          growsMounted: true,
+          dataMode: this.#mount.dataMode,
+        },
     );
   }
 

@@ -1,4 +1,4 @@
-import type { BlockCopy, BlockStore, PassOptions, Peer } from "../contract.ts";
+import type { BlockCopy, BlockStore, DataMode, PassOptions, Peer } from "../contract.ts";
 
 /** Options of a pass without limits. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
@@ -35,8 +35,8 @@ export abstract class StoreNode implements Peer {
     return this.store.copy(this.id, this.image);
   }
 
-  async mount(peers: readonly Peer[]): Promise<void> {
-    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 });
+  async mount(peers: readonly Peer[], options?: { dataMode?: DataMode }): Promise<void> {
+    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 }, options);
     await this.copy.holder.bind(this.data);
   }
 

@@ -49,7 +49,7 @@ modprobe loop
 device=$(losetup -f)
 losetup "$device" $FILE
 # With `discard`, the node gets the space of deleted files back.
-mount -t ext4 -o discard,commit=2,noinit_itable,errors=remount-ro "$device" "$FOLDER"
+mount -t ext4 -o discard,commit=2,dioread_lock,noinit_itable,errors=remount-ro "$device" "$FOLDER"
 old=$(($(stat -c %s $FILE) >> 20))
 while sleep 1; do
   grow || true
