@@ -11,7 +11,7 @@ import { MeasuredStorage, type PlaceKind } from "./support/mirror_place.ts";
 import { median } from "./support/stats.ts";
 
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 3);
-const [WRITE_MIB, READ_MIB, IMPORT_MIB] = [64, 256, 200];
+const [WRITE_MIB, LARGE_MIB, READ_MIB, IMPORT_MIB] = [64, 512, 256, 200];
 const [PAGES, PAGE_BYTES] = [128, 8_192];
 /** Pause between the commits during an import, milliseconds. */
 const PAUSE_MS = 50;
@@ -23,9 +23,20 @@ const COLUMNS: Record<PlaceKind, string> = {
   standby: "synchronous standby",
   "two-trip-before": "two-trip path before",
   "two-trip": "two-trip path",
+  "two-trip-shared": "two-trip path, shared",
   "one-trip-before": "one-trip path before",
   "one-trip": "one-trip path",
+  "one-trip-shared": "one-trip path, shared",
 };
+
+/** The pairs of places whose rates are compared, if both are measured. */
+const RATIOS = [
+  ["two-trip", "two-trip-before"],
+  ["two-trip-shared", "two-trip-before"],
+  ["one-trip", "one-trip-before"],
+  ["one-trip-shared", "one-trip-before"],
+  ["one-trip", "standby"],
+] as const;
 
 const RATES = {
   pg1: { title: "`pgbench -N`, 1 client, per s", measure: transactions(1) },
@@ -37,7 +48,8 @@ const RATES = {
     }),
   },
   scattered: { title: "scattered pages, per s", measure: scatteredPages },
-  write: { title: "sequential writes, MiB/s", measure: sequentialWrites },
+  write: { title: "sequential writes, MiB/s", measure: sequentialWrites(WRITE_MIB) },
+  large: { title: `a sequential write of ${LARGE_MIB} MiB, MiB/s`, measure: sequentialWrites(LARGE_MIB) },
   read: { title: "sequential reads from the disk, MiB/s", measure: sequentialReads },
 };
 
@@ -63,7 +75,10 @@ const IMPORTS = {
 export async function mirrorBench(): Promise<string> {
   const rows = selected("HYPERCORE_ROWS", [...Object.keys(RATES), ...Object.keys(IMPORTS)]);
   const before = Deno.env.get("HYPERCORE_BEFORE");
-  const kinds = selected("HYPERCORE_COLUMNS", ["directory", "standby", "two-trip", "one-trip"] as const)
+  const kinds = selected(
+    "HYPERCORE_COLUMNS",
+    ["directory", "standby", "two-trip", "two-trip-shared", "one-trip", "one-trip-shared"] as const,
+  )
     .flatMap((kind): PlaceKind[] =>
       before && (kind === "two-trip" || kind === "one-trip") ? [`${kind}-before`, kind] : [kind]
     );
@@ -85,9 +100,7 @@ async function rateTable(
   places: MeasuredStorage[],
   { rows, delays }: { rows: string[]; delays: number[] },
 ): Promise<string> {
-  const ratios =
-    ([["two-trip", "two-trip-before"], ["one-trip", "one-trip-before"], ["one-trip", "standby"]] as const)
-      .filter((pair) => pair.every((kind) => places.some((place) => place.kind === kind)));
+  const ratios = RATIOS.filter((pair) => pair.every((kind) => places.some((place) => place.kind === kind)));
   const lines = new Map(rows.map((row): [string, string[]] => [row, []]));
   for (const ms of delays) {
     for (const place of places) await place.delay(ms);
@@ -219,11 +232,16 @@ async function scatteredPages(place: MeasuredStorage): Promise<number> {
   return pages / seconds;
 }
 
-async function sequentialWrites(place: MeasuredStorage): Promise<number> {
-  using file = await place.open("written");
-  await file.truncate();
-  await file.sync();
-  return WRITE_MIB / await secondsOf(() => fill(file, WRITE_MIB));
+function sequentialWrites(mib: number): (place: MeasuredStorage) => Promise<number> {
+  return async (place) => {
+    using file = await place.open("written");
+    await file.truncate();
+    await file.sync();
+    const seconds = await secondsOf(() => fill(file, mib));
+    // The data in the journal must still be written to its place, but not in the turn of another place.
+    if (place.isMirrored) await place.sh("busybox sync -f .");
+    return mib / seconds;
+  };
 }
 
 async function sequentialReads(place: MeasuredStorage): Promise<number> {

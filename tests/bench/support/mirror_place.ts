@@ -10,13 +10,27 @@ import { type PathName, storageDaemonDir } from "../../support/storage_daemon.ts
 /** The names under which a bundle of 0.2.0 lists the data paths. */
 const PATHS_OF_0_2: Record<string, string> = { fast: "one-trip", short: "two-trip" };
 
-/** Where a database has its files: in a directory, in one with a synchronous standby, or on two copies on a data path of this or an earlier build. */
-export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-before`;
+/**
+ * Where a database has its files: in a directory, in one with a synchronous standby, or on two copies on a data path.
+ * Those can belong to an earlier build, or to a volume that journals its data because it is shared.
+ */
+export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-${"before" | "shared"}`;
 
 const PORT = 5432;
 const SCRIPT_TIMEOUT_MS = 600_000;
 /** No background work may fall into the turn of another place. */
 const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
+/** Two idle replicas that mount the database's volume, which therefore journals its data as a managed directory does. */
+const SHARERS = `
+services:
+  idle:
+    image: ${IMAGE}
+    entrypoint: [sh, -c, "trap exit INT; sleep 1000000 & wait"]
+    volumes: ["pg:${DATA}"]
+    deploy: { replicas: 2, placement: { constraints: [node.hostname == n1] } }
+volumes:
+  pg: { name: pg, x-hypercore: { copies: 2, size: 3g } }
+`;
 
 /** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
 export class MeasuredStorage implements AsyncDisposable {
@@ -125,7 +139,12 @@ export class MeasuredStorage implements AsyncDisposable {
     await using _cluster = this.#cluster;
     // The cluster ends its second node first, for which the volume would wait.
     if (this.#id !== "") await this.#first.cli(["stop", this.#id, "--grace", "0"]);
+    if (this.#isShared) await this.#first.cli(["stop", "sharers", "--grace", "0"]);
     await this.#removeRelay();
+  }
+
+  get #isShared(): boolean {
+    return this.kind.endsWith("-shared");
   }
 
   get #first() {
@@ -144,6 +163,10 @@ export class MeasuredStorage implements AsyncDisposable {
   async #startDatabase(): Promise<void> {
     const { agents } = this.#cluster;
     if (this.isMirrored) this.#relay = await DelayRelay.start(agents[1].host, { client: TestLan.address(0) });
+    if (this.#isShared) {
+      await Deno.writeTextFile(`${this.#first.dir}/compose.yaml`, SHARERS);
+      await this.#first.ok("deploy", "--yes", "-p", "sharers", "-f", `${this.#first.dir}/compose.yaml`);
+    }
     const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,size=3g" : ""}`;
     this.#id = await this.#spawn("n1", [
       "--volume",
@@ -156,6 +179,7 @@ export class MeasuredStorage implements AsyncDisposable {
     const answers = async () =>
       (await this.#first.cli(["exec", this.#id, "psql", "-c", "select"])).code === 0;
     await this.#cluster.until("the database answers", answers);
+    if (this.#isShared) await this.sh(`grep -q ' ${DATA} .*data=journal' /proc/mounts`);
     await this.sh("pgbench --initialize --quiet --scale 2");
   }
 
