@@ -1,7 +1,7 @@
 #!/bin/sh -e
 # docker-disk FOLDER: covers a shared folder with an ext4 file system that is stored in it, because overlayfs cannot write to virtiofs.
 # The node never mounts that file. Backups read its holes, and moves send them, so it starts small and grows.
-readonly FOLDER=$1 FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
+readonly FOLDER="$1" FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
 # All are named, because the disk can move to a node with older programs.
 readonly FEATURES=none,has_journal,ext_attr,meta_bg,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
 
@@ -42,7 +42,7 @@ if [ ! -e $FILE ]; then
   rm -f $FILE.new
   # Other files must not be hidden.
   # shellcheck disable=SC2010 # any other name counts
-  [ -z "$(ls -A | grep -vx lost+found)" ] || exit 0
+  if ls -A | grep -qvx lost+found; then exit 0; fi
   create
 fi
 modprobe loop
