@@ -4,15 +4,9 @@
  *
  * @module
  */
+import { isAboutToMeet, type ServiceDependency } from "../cluster/state/core/liveness/dependency_wait.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
 import type { Workload } from "./workload.ts";
-
-/** A service that another one of its application depends on. */
-export interface ServiceDependency {
-  service: string;
-  /** "started", "healthy" or "completed". */
-  condition: string;
-}
 
 /**
  * Returns the direct and indirect dependencies of a replica's service, which have no cycle. Undefined while the agent has not read
@@ -22,10 +16,7 @@ export type DependencyLookup = (replica: ReplicaSpec) => readonly ServiceDepende
 
 type Ordered = Pick<Workload, "spec" | "phase" | "health" | "isBooting">;
 
-/**
- * Returns the first dependency of a workload that a replica among `workloads` is about to meet; undefined if there is none. A
- * replica that has failed or is unhealthy is not awaited, because it may never recover.
- */
+/** Returns the first dependency of a workload that a replica among `workloads` is about to meet; undefined if there is none. */
 export function pendingDependency(
   { spec: { replica } }: Ordered,
   { dependencies, workloads }: { dependencies: readonly ServiceDependency[]; workloads: readonly Ordered[] },
@@ -34,7 +25,7 @@ export function pendingDependency(
     workloads.some((other) => {
       if (!isReplicaOf(other, { application: replica?.application, service })) return false;
       if (other.phase !== "running") return other.isBooting;
-      return condition === "completed" || (condition === "healthy" && other.health?.status === "starting");
+      return isAboutToMeet(condition, { status: other.phase, health: other.health?.status });
     })
   );
 }

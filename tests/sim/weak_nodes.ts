@@ -78,6 +78,7 @@ export class WeakNodes {
           canStart: () => true,
           ranking: () => ranking,
           isAllowed: () => this.#nowMs >= confirmedMs,
+          dependencyWait: () => undefined,
           dependencyCount: (id) => this.#lost.get(id)!.dependencies,
         },
       });

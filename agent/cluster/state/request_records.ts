@@ -15,6 +15,7 @@ import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./core/contract.ts";
+import type { ServiceDependency } from "./core/liveness/dependency_wait.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 
 /** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
@@ -91,8 +92,8 @@ export class RequestRecords implements StoredRequests {
     return this.#options.apps.templateOf(application, id);
   }
 
-  dependenciesOf(service: { application: string; service: string }): string[] {
-    return this.#options.apps.dependenciesOf(service).map((each) => each.service);
+  dependenciesOf(service: { application: string; service: string }): readonly ServiceDependency[] {
+    return this.#options.apps.dependenciesOf(service);
   }
 
   sharersOf({ sourceRequest }: WorkloadState): VmSpawnRequest[] {

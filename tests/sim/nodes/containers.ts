@@ -35,7 +35,7 @@ export class Containers extends MemoryEngine {
   /** The name of each container's image, without its tag. */
   readonly #imageNames = new Map<string, string>();
 
-  /** Containers of the image `web` do nothing. All others run `program`, and fail when it returns. */
+  /** Containers whose image begins with `web` do nothing. All others run `program`, and fail when it returns. */
   constructor(host: Host, program: Program) {
     super();
     this.#host = host;
@@ -104,7 +104,7 @@ export class Containers extends MemoryEngine {
     const terminated = new AbortController();
     this.#tasks.set(info.id, { process: task, terminated });
     this.#imageNames.set(info.id, info.image.split(":")[0]);
-    if (info.image.startsWith("web:")) return info;
+    if (info.image.startsWith("web")) return info;
     task.after(
       0,
       () => task.receive(this.#program(terminated.signal)).then(() => this.exit(info.id, EXIT_FAILED)),

@@ -8,6 +8,7 @@ import { OF_AILING_MACHINES } from "./ailments.ts";
 import { OF_DAMAGE, removeKeptCopies } from "./damage_faults.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
+import { OF_DEPENDENCIES } from "./dependency_faults.ts";
 import { OF_FITNESS } from "./fitness_faults.ts";
 import { OF_HOMES } from "./home_faults.ts";
 import { FOR_DAYS } from "./long_faults.ts";
@@ -507,6 +508,7 @@ export const FAULTS = {
   ...OF_DAMAGE,
   ...OF_AILING_MACHINES,
   ...OF_FITNESS,
+  ...OF_DEPENDENCIES,
   ...OF_HOMES,
   ...OF_SNAPSHOTS,
   ...FOR_DAYS,

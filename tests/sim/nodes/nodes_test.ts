@@ -24,5 +24,6 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "all machines lose power at a second error of the file system",
     "the holder of a stopped database dies, and up starts it elsewhere",
     "the holder of a removed database dies, and up starts it elsewhere",
+    "a service fails over with a dependency that is slow to become healthy",
   ]);
 });

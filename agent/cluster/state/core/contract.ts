@@ -1,3 +1,4 @@
+import type { ServiceDependency } from "./liveness/dependency_wait.ts";
 import type {
   NodeStateResponse,
   VmSpawnRequest,
@@ -217,8 +218,8 @@ export interface StoredRequests {
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
-  /** Returns the names of a service's direct and indirect dependencies. */
-  dependenciesOf(service: { application: string; service: string }): string[];
+  /** Returns a service's direct and indirect dependencies. */
+  dependenciesOf(service: { application: string; service: string }): readonly ServiceDependency[];
   /** Returns the templates of the services that share volumes with a replica, directly or through others. */
   sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import {
+  type Replica,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
   type WorkloadState,
@@ -7,6 +8,7 @@ import {
 import { type Absence, type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import { EXPIRED, msUntilExpiry } from "../../../spec/ttl.ts";
 import type { CoreContext } from "./context.ts";
+import { type AwaitedReplica, type DependencyWait, dependencyWait } from "./liveness/dependency_wait.ts";
 import { hasEnded, type Instance } from "./instances.ts";
 import { MAX_SWITCH_MS, QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
@@ -69,7 +71,7 @@ export class Failover implements RescheduleView {
     this.#quorum = quorum;
     this.#bury = bury;
     this.#serving = serving;
-    this.#evacuations = new Evacuations(context);
+    this.#evacuations = new Evacuations(context, this);
     const { selfId, random } = context;
     this.unattended = new UnattendedWorkloads(context, hasProxy);
     this.witnesses = new Witnesses(random);
@@ -219,7 +221,15 @@ export class Failover implements RescheduleView {
     for (const action of this.#rescheduler.due(nowMs)) {
       const { lost } = action;
       if (action.kind === "start") this.#start(lost, action.generation);
-      else {
+      else if (action.kind === "wait") {
+        const { service, condition, limitMs } = action.wait;
+        this.#context.note(
+          lost.from,
+          `Workload "${lost.id}" starts elsewhere once "${service}" is ${condition}, or after ${
+            limitMs / 1000
+          } s`,
+        );
+      } else {
         this.#context.note(
           lost.from,
           `Cannot start workload "${lost.id}" elsewhere: this node does not have its configuration`,
@@ -285,6 +295,37 @@ export class Failover implements RescheduleView {
   dependencyCount(id: string): number {
     const replica = this.#best(id)?.state.sourceRequest?.replica;
     return replica === undefined ? 0 : this.#context.requests.dependenciesOf(replica).length;
+  }
+
+  dependencyWait(
+    id: string,
+    replica: Replica | undefined = this.#best(id)?.state.sourceRequest?.replica,
+  ): DependencyWait | undefined {
+    const { requests, replicas } = this.#context;
+    if (replica === undefined) return undefined;
+    const dependencies = requests.dependenciesOf(replica);
+    if (dependencies.length === 0) return undefined;
+    const evacuated = this.#evacuations.replicasOf(replica.application);
+    const others = replicas.of(replica.application).filter((each) => !evacuated.has(each));
+    const awaited = others.flatMap((each) => this.#asDependency(each) ?? []);
+    return dependencyWait(dependencies, [...evacuated.values(), ...awaited]);
+  }
+
+  /** Returns a replica as its dependents see it. Undefined if its node is unreachable and it does not fail over. */
+  #asDependency(id: string): AwaitedReplica | undefined {
+    const { instances } = this.#context;
+    const best = this.#best(id);
+    // The instance that a failover has replaced can still be listed as healthy.
+    const [newest] = instances.live(id).toSorted((a, b) => Number(b.state.generation - a.state.generation));
+    const state = (best ?? newest)?.state;
+    const service = state?.sourceRequest?.replica?.service;
+    if (service === undefined) return undefined;
+    if (best === undefined) return { service, state };
+    if (this.lost(id) === undefined) return undefined;
+    // A mirrored workload can run on without its agent.
+    const runsOn = !this.#isGivenUp(best) && !this.unattended.isDue(best) &&
+      this.unattended.writtenMs(id) !== undefined;
+    return runsOn ? { service, state } : { service };
   }
 
   ranking(id: string): Rendezvous {

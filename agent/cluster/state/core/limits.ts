@@ -192,7 +192,7 @@ export const MIRROR_POLL_MS = 500;
 export const STEADY_AGENT_MS = 30_000;
 /** Number of starts of an agent that does not stay up from which it counts as crash-looping. */
 export const CRASH_LOOP_STARTS = 3;
-/** Polling interval while a rescheduling waits for a quorum, milliseconds. */
+/** Polling interval while a rescheduling waits for a quorum or a dependency, milliseconds. */
 export const QUORUM_LOOK_MS = 500;
 /**
  * Delay between regaining a majority of the members and rescheduling workloads, in milliseconds. It gives the remaining members
@@ -204,6 +204,10 @@ export const QUORUM_REGAINED_MS = MISSED_HEARTBEATS * HEARTBEAT_MS;
  * time to detect the failure as well.
  */
 export const DEATH_SETTLE_MS = 500;
+/** Longest time for which a replica that fails over waits for a dependency to start, milliseconds. */
+export const DEPENDENCY_START_MS = 120_000;
+/** Longest time for which it waits for a running dependency to become healthy or complete, milliseconds. `start_period` is added. */
+export const DEPENDENCY_READY_MS = 300_000;
 /** Maximum number of concurrent reschedulings per node. Further ones wait. */
 export const MAX_RESCHEDULES = 4;
 /** Timeout of a rescheduling, milliseconds. */

@@ -1,7 +1,9 @@
 import type { Random } from "../../../../gossip/random.ts";
+import type { Replica } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterEffect } from "./contract.ts";
+import type { DependencyWait } from "./liveness/dependency_wait.ts";
 import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULERS,
@@ -38,6 +40,8 @@ export interface RescheduleView {
   canStart(id: string): boolean;
   /** Returns the number of a lost workload's direct and indirect dependencies. Each of those has fewer. */
   dependencyCount(id: string): number;
+  /** Returns the dependency that a lost workload must wait for; undefined if there is none. A workload that is not lost needs `replica`. */
+  dependencyWait(id: string, replica?: Replica): DependencyWait | undefined;
   /** Returns the ranking of the members that reschedule a lost workload. */
   ranking(id: string): Rendezvous;
   /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
@@ -47,6 +51,8 @@ export interface RescheduleView {
 /** Decision about a lost workload. */
 export type RescheduleAction =
   | { kind: "start"; lost: LostWorkload; generation: bigint }
+  /** The workload begins to wait for a dependency. */
+  | { kind: "wait"; lost: LostWorkload; wait: DependencyWait }
   /** This node is responsible, but does not have the complete spawn request. */
   | { kind: "cannot"; lost: LostWorkload };
 
@@ -72,6 +78,8 @@ interface Case {
    */
   allowedMs: number | undefined;
   isRefused: boolean;
+  /** Time at which the workload began to wait for its dependencies; absent if it has not. */
+  waitingMs?: number;
   /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
   position: number;
   /** See {@linkcode RescheduleView.dependencyCount}. */
@@ -131,7 +139,7 @@ export class Rescheduler {
       this.#deadline.changed();
       const isStandingBy = known.position > 0 && known.lostMs !== undefined && !known.isOwn;
       if (lost === undefined && isStandingBy) this.#progressMs = nowMs;
-      known.lostMs = known.allowedMs = undefined;
+      known.lostMs = known.allowedMs = known.waitingMs = undefined;
       known.isRefused = false;
       if (known.under === undefined && known.failures === 0) this.#cases.delete(id);
       return;
@@ -178,9 +186,15 @@ export class Rescheduler {
         continue;
       }
       if (!view.isAllowed(lost)) {
-        each.allowedMs = undefined;
-        each.isRefused = true;
-        each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
+        postpone(each, nowMs);
+        continue;
+      }
+      // A workload that waits is not under way, so it holds up neither its dependencies nor other applications.
+      const wait = view.dependencyWait(id);
+      if (wait !== undefined && nowMs - (each.waitingMs ?? nowMs) < wait.limitMs) {
+        if (each.waitingMs === undefined && each.position === 0) actions.push({ kind: "wait", lost, wait });
+        each.waitingMs ??= nowMs;
+        postpone(each, nowMs);
         continue;
       }
       each.allowedMs ??= each.isRefused ? nowMs : each.settledMs;
@@ -282,6 +296,13 @@ export class Rescheduler {
   }
 }
 
+/** Checks a workload again soon. The candidates' turns begin only once it may start. */
+function postpone(each: Case, nowMs: number): void {
+  each.allowedMs = undefined;
+  each.isRefused = true;
+  each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
+}
+
 /** Orders a node's own share first, and dependencies before their dependents. Workloads that keep failing hold up no others. */
 function byUrgency([, a]: [string, Case], [, b]: [string, Case]): number {
   return a.failures - b.failures || a.position - b.position || a.dependencies - b.dependencies;
@@ -300,6 +321,8 @@ interface Evacuation {
   failures: number;
   /** Whether it is emitted only once the old node has given up its instance. */
   isStandingBy: boolean;
+  /** Time at which the workload began to wait for its dependencies; absent if it has not. */
+  waitingMs?: number;
 }
 
 /**
@@ -308,10 +331,24 @@ interface Evacuation {
  */
 export class Evacuations {
   readonly #context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">;
+  readonly #view: Pick<RescheduleView, "dependencyWait">;
   readonly #pending = new Map<string, Evacuation>();
 
-  constructor(context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">) {
+  constructor(
+    context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">,
+    view: Pick<RescheduleView, "dependencyWait">,
+  ) {
     this.#context = context;
+    this.#view = view;
+  }
+
+  /** Returns the replicas of an application that are being evacuated, by workload id. */
+  replicasOf(application: string): Map<string, Pick<Replica, "service">> {
+    const found = new Map<string, Pick<Replica, "service">>();
+    for (const [id, { effect: { request: { replica } } }] of this.#pending) {
+      if (replica?.application === application) found.set(id, { service: replica.service });
+    }
+    return found;
   }
 
   /** Lets {@linkcode tick} emit an effect until it has succeeded or is obsolete. */
@@ -355,8 +392,18 @@ export class Evacuations {
       if (waits && instances.live(id).length === 0) each.askedMs = nowMs;
       if (this.#isObsolete(each)) this.#pending.delete(id);
       else if (waits) each.dueMs = nowMs + RESCHEDULE_RETRY_MS;
+      else if (this.#awaitsDependency(each)) each.dueMs = nowMs + QUORUM_LOOK_MS;
       else this.#context.emit(each.effect);
     }
+  }
+
+  #awaitsDependency(each: Evacuation): boolean {
+    const { nowMs } = this.#context;
+    const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);
+    if (wait === undefined || nowMs - (each.waitingMs ??= nowMs) >= wait.limitMs) return false;
+    // The wait must not use up EVACUATION_MS.
+    each.askedMs = nowMs;
+    return true;
   }
 
   nextMs(): number {

@@ -15,6 +15,7 @@ import { fake } from "../../../../tests/support/fake.ts";
 import type { ClusterEffect } from "./contract.ts";
 import type { Instance, InstanceIndex } from "./instances.ts";
 import { EVACUATION_MS, Evacuations, Rescheduler, type RescheduleView } from "./reschedule.ts";
+import { spawnRequest } from "./testing.ts";
 import type { Tombstones } from "./tombstones.ts";
 
 const NODES = ["a", "b", "c", "d", "e"];
@@ -29,6 +30,7 @@ function scene(selfId: string, ids: string[], view: Partial<RescheduleView> = {}
       lost: (id) => lost.has(id) ? { id, from: "dead", deadMs: 0, generation: 4n } : undefined,
       canStart: () => true,
       dependencyCount: () => 0,
+      dependencyWait: () => undefined,
       ranking: () => new Rendezvous(NODES),
       isAllowed: () => true,
       ...view,
@@ -180,10 +182,16 @@ Deno.test("an evacuation is retried for longer once the old instance is gone", (
     tombstones: fake<Tombstones>({ has: (id) => id === "stopped" }),
     emit: (effect: ClusterEffect) => effect.kind === "reschedule" && tried.push(effect.id),
   };
-  const evacuations = new Evacuations(context);
+  const evacuations = new Evacuations(context, { dependencyWait: () => undefined });
   for (const id of ["kept", "gone", "stopped", "gone"]) {
     evacuations.add(
-      fake<ClusterEffect & { kind: "reschedule" }>({ kind: "reschedule", id, from: "n1", generation: 2n }),
+      fake<ClusterEffect & { kind: "reschedule" }>({
+        kind: "reschedule",
+        id,
+        from: "n1",
+        generation: 2n,
+        request: spawnRequest(),
+      }),
     );
     evacuations.tick();
   }

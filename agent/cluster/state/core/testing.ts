@@ -90,7 +90,7 @@ export class SharedRequests implements StoredRequests {
 
   nodeIds = () => this.nodes.keys();
   ofNode = (nodeId: string) => this.nodes.get(nodeId);
-  dependenciesOf = (): string[] => [];
+  dependenciesOf: StoredRequests["dependenciesOf"] = () => [];
   sharersOf = (): VmSpawnRequest[] => [];
   templateOf = (_application: string, id: string) => this.templates.get(id);
   memberIds = () => this.members;

@@ -162,7 +162,9 @@ export class UnattendedWorkloads {
   #dependencies({ sourceRequest }: WorkloadState, sinceMs: number): FailoverFacts["dependencies"] {
     const { requests, replicas, instances } = this.#context;
     const replica = sourceRequest?.replica;
-    const services = replica === undefined ? [] : requests.dependenciesOf(replica);
+    const services = replica === undefined
+      ? []
+      : requests.dependenciesOf(replica).map(({ service }) => service);
     if (services.length === 0) return undefined;
     const hasMoved = (id: string) =>
       (this.#places.get(id)?.sinceMs ?? -Infinity) > sinceMs &&

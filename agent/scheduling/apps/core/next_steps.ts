@@ -6,6 +6,7 @@ import {
   FailedRevisionSchema,
   type ReplicaNode,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { dependencyWait } from "../../../cluster/state/core/liveness/dependency_wait.ts";
 import { hasEnded, isRunning, isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
@@ -175,6 +176,30 @@ function survivors(situation: Situation): Set<string> {
 }
 
 /**
+ * Reports whether a missing replica must wait for a dependency, as it would in a failover. A replica goes missing if its node returns
+ * without the volumes, or stays away after an outage of all nodes.
+ */
+function awaitsDependency(
+  situation: Situation,
+  { replica, desired }: { replica: DesiredReplica; desired: readonly DesiredReplica[] },
+): boolean {
+  const { instances, rollout, memory, nowMs } = situation;
+  const { dependsOn } = replica.release.service!;
+  if (dependsOn.length === 0) return false;
+  const replicas = desired.flatMap(({ id, release }) => {
+    const service = release.service!.name;
+    const instance = instances.get(id);
+    if (instance?.isLive) return { service, state: instance.workload };
+    const isExpected = instance === undefined
+      ? !hasCompleted(situation, id) && !rollout.suspendedIds.includes(id)
+      : failoverOf(instance.workload).failsOver;
+    return isExpected ? { service } : [];
+  });
+  const wait = dependencyWait(dependsOn, replicas);
+  return wait !== undefined && !memory.hasHeld(`dependency ${replica.id}`, wait.limitMs, nowMs);
+}
+
+/**
  * Returns the steps that keep the `desired` replicas running: restarts missing ones, and stops all others except the `tolerated`
  * ones.
  */
@@ -223,7 +248,7 @@ function keep(
       continue;
     }
     if (isStopped(id)) stopped.push(id);
-    else starts.resume(replica);
+    else if (isHalted || !awaitsDependency(situation, { replica, desired })) starts.resume(replica);
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });

@@ -248,6 +248,21 @@ Deno.test("a new database whose image was missing is started again by the next r
   assert.deepEqual(bench.log, ["start db.1 missing", "start db.1 missing"]);
 });
 
+Deno.test("a missing replica starts again once its missing dependency is healthy", () => {
+  const dependsOn = [{ service: "db", condition: "healthy" }];
+  const bench = deployed({ web: { image: "web:v1", dependsOn }, db: { image: "db:v1" } });
+  bench.check = () => {
+    const [db, web] = ["db", "web"].map((name) =>
+      bench.instances.values().find(({ workload }) => workload.sourceRequest!.replica!.service === name)
+    );
+    assert(web === undefined || db?.workload.health === "healthy");
+  };
+  bench.instances.clear();
+  bench.changed();
+  bench.advance(MISSING_MS + SETTLED_MS);
+  assert.deepEqual(bench.running, ["db.1 v1", "web.1 v1"]);
+});
+
 Deno.test("a rollout waits for large images, also if other services depend on them", () => {
   const bench = new AppBench();
   bench.deploy({

@@ -142,7 +142,7 @@ Deno.test("a mirrored site waits for its agent, until its proxy ends or a depend
   ];
   for (const happen of events) {
     const shop = new Shop({ b: replica("web", { mirrored: true }), c: replica("db") });
-    shop.requests.dependenciesOf = () => ["db"];
+    shop.requests.dependenciesOf = () => [{ service: "db", condition: "started" }];
     shop.loseAgent("failed").runOn("a", replica("unrelated"));
     assert(!shop.failsOverWithin(AGENT_GRACE_MS / 2));
     happen(shop);
