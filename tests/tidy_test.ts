@@ -212,6 +212,7 @@ Deno.test("commands read the files of a project only through openPath", () => {
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
     // These read the user's own state, the data directory, or files of the system and of Docker.
     "cli/commands/apps/consent/state.ts",
+    "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
     "cli/commands/apps/docker/engine.ts",
     "cli/commands/apps/docker/left_mounts.ts",
@@ -236,6 +237,7 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
     having(/\b(readProject|readApplication)\(/).filter((path) => !granting.includes(path)),
     [
       // These pass the project to a module that asks for consent.
+      "cli/commands/apps/consent/user_home.ts",
       "cli/commands/apps/deploy.ts",
       "cli/commands/apps/read_project.ts",
       "cli/commands/apps/way_back/mod.ts",

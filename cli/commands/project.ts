@@ -14,6 +14,7 @@ import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
 import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
 import { awayFolder } from "./away_folder.ts";
+import { homeOfSudoUser } from "./sudo_user.ts";
 
 /** The command for which names are resolved. */
 export interface Lookup {
@@ -25,7 +26,7 @@ export interface Lookup {
 
 /** Returns the input for the Compose reader. Flags after the command take precedence over those before it. */
 export function composeInput(options: ClientOptions & ProjectOptions, io: Io): ComposeInput {
-  const { file = [], projectName, projectDirectory, profile = [], envFile = [] } = {
+  const { file = [], projectName, projectDirectory, profile = [], envFile = [], userHome } = {
     ...options.project,
     ...options,
   };
@@ -36,6 +37,8 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
     profiles: profile,
     envFiles: envFile,
     environment: io.environment(),
+    // With `sudo -u`, the user has asked to act as someone else.
+    home: userHome ?? ((io.env("USER") ?? "root") === "root" ? homeOfSudoUser(io) : undefined),
     cwd: io.cwd(),
   };
 }

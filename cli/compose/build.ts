@@ -212,7 +212,7 @@ function secretOf(item: Value, project: Building): string {
     return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
   }
   const file = requiredEntry(definition, "file");
-  const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
+  const path = reaches.file(variables.localPath(textOf(file), file), file.path);
   const argument = `id=${id},src=${fieldOf(file, path)}`;
   addInput(project, { role: "secret", argument, text: path });
   return argument;
@@ -238,12 +238,12 @@ function limitOf(limit: Value): string {
 }
 
 /** Returns the absolute path or the URL of a build context. */
-function contextOf(value: Value, { reaches }: Project): string {
+function contextOf(value: Value, { reaches, variables }: Project): string {
   const text = textOf(value);
   if (text.startsWith("service:")) {
     throw invalid(value, `"${printable(text)}": images of other services are not supported`);
   }
-  if (!isUrl(text)) return reaches.file(resolve(value.source.folder, text), value.path);
+  if (!isUrl(text)) return reaches.file(variables.localPath(text, value), value.path);
   // The builder fetches a URL with the user's credentials, and some URLs are paths of this machine.
   reaches.add("build", `context ${text}`, value.path);
   return text;

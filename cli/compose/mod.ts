@@ -133,6 +133,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     excludedFolders: services.flatMap(({ service }) => service.excludedFolders),
     builds: orderedBuilds,
     folder: reaches.folder,
+    userHome: variables.usedHome,
     ownsFolder: reaches.isInProject(reaches.folder),
     reaches: reaches.all,
     ownIfNew: isNamedByFiles ? own : [],

@@ -1,10 +1,10 @@
 /** A project as one Compose file that depends on no variable, other Compose file, env file or working directory. */
 
-import { resolve } from "node:path";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { serviceNameOf } from "../parse/values.ts";
 import { isUrl } from "./build.ts";
 import { readModel } from "./mod.ts";
+import type { Variables } from "./model/variables.ts";
 import { definedName } from "./service/external.ts";
 import { volumeEntry } from "./service/volume_entry.ts";
 import type { ComposeInput } from "./types.ts";
@@ -29,17 +29,16 @@ export function readResolvedFile(
   services: readonly Service[],
 ): { file: ResolvedFile; profiles: string[] } {
   const { model, name, variables } = readModel(input);
-  const home = variables.setting("HOME") ?? "~";
   const file: ResolvedFile = { name, services: {} };
   const sections = entriesOf(entryOf(model, "services"));
   for (const [key, section] of sections) {
     const service = services.find(({ name }) => name === serviceNameOf(key));
     if (service === undefined) continue;
-    file.services[key] = resolvedService(section, { service, home });
+    file.services[key] = resolvedService(section, { service, variables });
     for (const kind of KINDS) {
       for (const key of usedKeys(section, kind)) {
         const definition = entryOf(entryOf(model, kind), key);
-        (file[kind] ??= {})[key] = resolvedDefinition(definition, { key, application: name, home });
+        (file[kind] ??= {})[key] = resolvedDefinition(definition, { key, application: name, variables });
       }
     }
   }
@@ -47,26 +46,29 @@ export function readResolvedFile(
   return { file, profiles: [...new Set(profiles)].sort() };
 }
 
-function resolvedService(section: Value, { service, home }: { service: Service; home: string }): Section {
+function resolvedService(
+  section: Value,
+  { service, variables }: { service: Service; variables: Variables },
+): Section {
   const { env } = service.template!;
   const build = entryOf(section, "build");
   const volumes = entryOf(section, "volumes");
   return {
     ...sectionOf(section),
-    build: build && resolvedBuild(build),
+    build: build && resolvedBuild(build, variables),
     depends_on: mapEntries(
       entryOf(section, "depends_on"),
       (options) => ({ condition: "service_started", ...sectionOf(options) }),
     ),
     env_file: undefined,
     environment: env.length === 0 ? undefined : Object.fromEntries(env.map((entry) => entry.split(/=(.*)/s))),
-    volumes: volumes && itemsOf(volumes).map((item) => resolvedMount(item, home)),
+    volumes: volumes && itemsOf(volumes).map((item) => resolvedMount(item, variables)),
   };
 }
 
-function resolvedBuild(build: Value): Section {
+function resolvedBuild(build: Value, variables: Variables): Section {
   const contextOf = (value: Value) =>
-    isUrl(textOf(value)) ? textOf(value) : resolve(value.source.folder, textOf(value));
+    isUrl(textOf(value)) ? textOf(value) : variables.localPath(textOf(value), value);
   const context = entryOf(build, "context");
   return {
     ...sectionOf(build),
@@ -76,9 +78,9 @@ function resolvedBuild(build: Value): Section {
 }
 
 /** Returns an entry of `volumes` in its long form. */
-function resolvedMount(item: Value, home: string): Section {
+function resolvedMount(item: Value, variables: Variables): Section {
   const { type, source: given, target, isReadOnly, ignored, bind, volume } = volumeEntry(item);
-  const source = type === "bind" ? absolutePath(given!, { value: item, home }) : given;
+  const source = type === "bind" ? variables.localPath(given!, item) : given;
   if (item.kind === "mapping") return { ...sectionOf(item), source };
   const selinux = ignored.find((option) => option.toLowerCase() === "z");
   const options = type === "bind"
@@ -89,7 +91,7 @@ function resolvedMount(item: Value, home: string): Section {
 
 function resolvedDefinition(
   definition: Value | undefined,
-  { home, ...owner }: { key: string; application: string; home: string },
+  { variables, ...owner }: { key: string; application: string; variables: Variables },
 ): Section {
   const file = entryOf(definition, "file");
   const options = entryOf(definition, "driver_opts");
@@ -97,10 +99,10 @@ function resolvedDefinition(
   return {
     ...sectionOf(definition),
     name: definedName(definition, owner),
-    file: file && absolutePath(textOf(file), { value: file, home }),
+    file: file && variables.localPath(textOf(file), file),
     ...device && /^[.~]/.test(textOf(device)) &&
       {
-        driver_opts: { ...sectionOf(options), device: absolutePath(textOf(device), { value: device, home }) },
+        driver_opts: { ...sectionOf(options), device: variables.localPath(textOf(device), device) },
       },
   };
 }
@@ -116,10 +118,6 @@ function usedKeys(section: Value, kind: Kind): string[] {
   }
   return [...itemsOf(value), ...itemsOf(entryOf(entryOf(section, "build"), kind))]
     .map((item) => textOf(item.kind === "mapping" ? entryOf(item, "source")! : item));
-}
-
-function absolutePath(path: string, { value, home }: { value: Value; home: string }): string {
-  return resolve(value.source.folder, path.replace(/^~(?=\/|$)/, () => home));
 }
 
 /** Returns a mapping as plain data, without its empty keys. */

@@ -21,6 +21,8 @@ export interface ComposeInput {
   envFiles: readonly string[];
   /** Environment variables of the process. They override variables from files. */
   environment: Readonly<Record<string, string>>;
+  /** The directory that `~` and `${HOME}` mean, if that is not the HOME of `environment`. */
+  home?: string;
   /** Absolute path of the working directory. */
   cwd: string;
 }
@@ -50,6 +52,8 @@ export interface ComposeApplication {
   builds: readonly ImageBuild[];
   /** Real path of the project's folder. */
   folder: string;
+  /** The directory that `~` and `${HOME}` mean in its files; absent if they use neither. */
+  userHome?: string;
   /** False for a home directory or /tmp, whose other files are not the project's. */
   ownsFolder: boolean;
   /** Everything that the files reach outside the project or the application. */

@@ -104,6 +104,8 @@ export interface ProjectOptions {
   projectDirectory?: string;
   profile?: string[];
   envFile?: string[];
+  /** No flag: the directory that `~` means, once a command has read the project. See `ComposeApplication.userHome`. */
+  userHome?: string;
 }
 
 /** Adds the {@linkcode ProjectOptions}. No HYPERCORE_ variables set them, because Compose defines its own, such as COMPOSE_FILE. */

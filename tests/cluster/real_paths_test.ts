@@ -30,7 +30,11 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
   const root: CliWorld = { env, files: { [`${home.dataDir}/${TOKEN_FILE}`]: "root" } };
   /** Runs a command in the latest project, and returns its output, in which `~` is the test's folder. */
   const cli = async (line: string, { code = 0, more = {} } = {}) => {
-    const result = await runCli(line.split(" "), { ...root, env: { ...env, ...more } });
+    const world = { ...root, env: { ...env, ...more } };
+    const result = await runCli(line.split(" "), world);
+    // Only what ~ means is remembered, so that each step asks for its own consent.
+    const homes = Object.entries(world.files!).filter(([path]) => path.includes("/hypercore/home/"));
+    Object.assign(root.files!, Object.fromEntries(homes));
     assert.equal(result.code, code, result.out + result.err);
     return (result.out + result.err).replaceAll(dir, "~");
   };
@@ -204,6 +208,50 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     project("tied", { web: { ...web, deploy: { placement: { constraints: ["node.hostname != n1"] } } } });
     await cli("up --yes");
     await until("it has left", () => placed("tied").join() === "n2");
+  });
+
+  const sudo = { more: { HOME: `${dir}/root`, SUDO_USER: "ann" } };
+  const forgetHomes = () => {
+    root.files = Object.fromEntries(
+      Object.entries(root.files!).filter(([path]) => !path.includes("/hypercore/home/")),
+    );
+  };
+  const accounts = ["root", "ann", "bob"].map((name, id) => `${name}:x:${id}:${id}::${dir}/${name}:/bin/sh`);
+
+  await step("under sudo, ~ is the home directory of the user, and stays that for others", async () => {
+    root.files!["/etc/passwd"] = accounts.join("\n");
+    Deno.mkdirSync(`${dir}/ann`);
+    Deno.writeTextFileSync(`${dir}/ann/notes.env`, "MODE=ann");
+    project("notes", { db: { volumes: ["~/data:/data", "${HOME}/logs:/logs"], env_file: "~/notes.env" } });
+    assert.match(await cli("up", { ...sudo, code: 2 }), /~\/ann\/notes\.env/);
+    assert.doesNotMatch(await cli("up --yes", sudo), /still mean/);
+    assert.deepEqual(placed("notes"), ["n1 ~/ann/data ~/ann/logs"]);
+    for (const more of [{ HOME: `${dir}/root` }, { ...sudo.more, SUDO_USER: "bob" }]) {
+      await cli("down", { more });
+      forgetHomes();
+      assert.match(await cli("config", { more }), /source: ~\/ann\/data/);
+      await cli("up --yes", { more });
+      assert.deepEqual(placed("notes"), ["n1 ~/ann/data ~/ann/logs"]);
+    }
+  });
+
+  await step("under sudo, ~ stays root's for an application that 0.4.0 has given that", async () => {
+    const asRoot = { more: { HOME: `${dir}/root` } };
+    project("older", { db: { volumes: ["~/older:/data"] } });
+    await cli("up --yes", asRoot);
+    forgetHomes();
+    assert.match(await cli("up --yes", sudo), /still mean ~\/root for "older", and not ~\/ann/);
+    assert.deepEqual(placed("older"), ["n1 ~/root/older"]);
+    project("plain", { web: { environment: { DIRECTORY: "${HOME}" } } });
+    await cli("up --yes", asRoot);
+    forgetHomes();
+    assert.match(await cli("config", sudo), /DIRECTORY: ~\/root/);
+  });
+
+  await step("an application without bind mounts keeps its ${HOME} too", async () => {
+    project("bare", { web: { environment: { DIRECTORY: "${HOME}" } } });
+    await cli("up --yes", sudo);
+    assert.match(await cli("config", { more: { HOME: `${dir}/root` } }), /DIRECTORY: ~\/ann/);
   });
 
   await step("Firecracker, which mounts no path, gets a copy of a small one", async () => {

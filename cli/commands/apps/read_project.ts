@@ -1,5 +1,4 @@
 import type { Application, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -8,6 +7,7 @@ import { serviceNameOf } from "../../parse/values.ts";
 import { requireFilesHere } from "../away_folder.ts";
 import { composeInput } from "../project.ts";
 import type { DeployOptions } from "./deployment.ts";
+import { readWithUserHome } from "./consent/user_home.ts";
 
 /** Reads the Compose files that the options select. */
 export async function readProject(
@@ -16,10 +16,8 @@ export async function readProject(
 ): Promise<ComposeApplication> {
   const input = composeInput(options, io);
   await requireFilesHere(input, { options, io });
-  return readApplication({
-    ...input,
-    services: options.activeServices ?? options.services,
-  });
+  const services = options.activeServices ?? options.services;
+  return await readWithUserHome({ ...input, services }, { options, io });
 }
 
 /** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */

@@ -22,7 +22,7 @@ export interface ProjectFiles {
 
 /** Finds the Compose files, and reads the variable files. */
 export function findProjectFiles(
-  { files, envFiles, environment, projectDirectory, cwd }: ComposeInput,
+  { files, envFiles, environment, home, projectDirectory, cwd }: ComposeInput,
 ): ProjectFiles {
   if (projectDirectory && !statOf(projectDirectory)?.isDirectory) {
     throw new UsageError(`--project-directory: there is no folder "${printable(projectDirectory)}"`);
@@ -55,7 +55,11 @@ export function findProjectFiles(
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
   const variables = readVariables(
     given.map((path) => ({ path: resolve(cwd, path), shown: path })),
-    new Variables({ values: new Map(Object.entries(environment)), reaches, withheld: new Set() }),
+    new Variables({
+      values: new Map(Object.entries({ ...environment, ...home && { HOME: home } })),
+      reaches,
+      withheld: new Set(),
+    }),
     reaches,
   );
   const listedByFile = listedByUser === undefined ? listedBy((name) => variables.setting(name)) : undefined;

@@ -1,6 +1,8 @@
+import { resolve } from "node:path";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import type { Reaches } from "../reaches.ts";
+import type { Value } from "../value.ts";
 
 /** Variables of the environment that only tell where the project is. */
 const OF_PROJECT = ["PWD", "COMPOSE_PROJECT_NAME"];
@@ -11,6 +13,8 @@ export interface UserEnvironment {
   reaches: Reaches;
   /** Names of Hypercore's own variables that were asked for. */
   withheld: Set<string>;
+  /** Set once a file has used `~` or `${HOME}`. */
+  usesHome?: boolean;
 }
 
 /** The variables that Compose files can use: those of the user's environment, and those of variable files. */
@@ -33,13 +37,28 @@ export class Variables {
       withheld.add(name);
       return undefined;
     }
+    if (name === "HOME") this.#environment.usesHome = true;
     if (values.has(name) && !OF_PROJECT.includes(name)) reaches.add("variable", name, user);
     return this.#values.get(name);
   }
 
   /** Returns a variable that configures how the files are read. Its value is not passed to a service. */
-  setting(name: `COMPOSE_${string}` | "HOME"): string | undefined {
+  setting(name: `COMPOSE_${string}`): string | undefined {
     return this.#values.get(name);
+  }
+
+  /** Returns the absolute path of a file or directory that `value` names. As in Compose, it may begin with `~`. */
+  localPath(path: string, value: Pick<Value, "source">): string {
+    const expanded = path.replace(/^~(?=\/|$)/, () => {
+      this.#environment.usesHome = true;
+      return this.#values.get("HOME") ?? "~";
+    });
+    return resolve(value.source.folder, expanded);
+  }
+
+  /** The home directory, if the files have used it. */
+  get usedHome(): string | undefined {
+    return this.#environment.usesHome ? this.#environment.values.get("HOME") : undefined;
   }
 
   /** Returns these variables, with `defaults` for those that are not set. */

@@ -1,4 +1,3 @@
-import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { type ContentFile, ContentFileSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseInteger } from "../../parse/values.ts";
@@ -108,7 +107,7 @@ function readDefinition(
     return { data: new TextEncoder().encode(text), access };
   }
   const file = requiredEntry(definition, "file");
-  const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
+  const path = reaches.file(variables.localPath(textOf(file), file), file.path);
   try {
     const { data, stat } = reaches.read(path, MAX_CONTENT_BYTES);
     const own = accessOf(stat);

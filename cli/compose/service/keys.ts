@@ -18,7 +18,6 @@ import {
 } from "../../parse/values.ts";
 import { statOf } from "../local_files.ts";
 import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
-import type { Reaches } from "../reaches.ts";
 import type { NoteKind } from "../../output/notes.ts";
 import type { Notes } from "../notes.ts";
 import {
@@ -411,7 +410,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
       return project.variables.get(name, item.path) ??
         (value === undefined || isNull(value) ? undefined : textOf(value));
     };
-    const read = readFile(item, { lookup, before: variables, reaches: project.reaches });
+    const read = readFile(item, { lookup, before: variables, project });
     for (const [name, text] of read) variables.set(name, text);
   }
   for (const [name, value] of own) {
@@ -436,7 +435,11 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
 
 function readFile(
   item: Value,
-  { lookup, before, reaches }: { lookup: Lookup; before: ReadonlyMap<string, string>; reaches: Reaches },
+  { lookup, before, project: { reaches, variables } }: {
+    lookup: Lookup;
+    before: ReadonlyMap<string, string>;
+    project: ServiceDraft["project"];
+  },
 ): ReadonlyMap<string, string> {
   const isLong = item.kind === "mapping";
   const path = isLong ? entryOf(item, "path") : item;
@@ -446,7 +449,7 @@ function readFile(
   if (format !== undefined && textOf(format) !== "raw") {
     throw invalid(format, "the format must be raw, or omitted");
   }
-  const file = resolve(item.source.folder, textOf(path));
+  const file = variables.localPath(textOf(path), item);
   if (file !== "/dev/stdin") reaches.source(file); // whoever can create it decides as much
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;

@@ -1,4 +1,4 @@
-import { join, relative, resolve } from "node:path";
+import { join, relative } from "node:path";
 import { isPublicPath } from "../../../agent/spec/mounts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
@@ -174,7 +174,7 @@ export const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
 function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   const { item } = entry;
   const source = entry.source ?? requiredEntry(item, "source").path;
-  const path = localPath(source, { item, project: draft.project });
+  const path = draft.project.variables.localPath(source, item);
   if (isDevice(path, draft)) return void draft.template.devices.push(`${path}:${entry.target}`);
   if (ENGINE_SOCKET.test(path)) {
     throw invalid(
@@ -224,12 +224,6 @@ function sendTimeZone(
 
 function isBeside(source: string, { item, path }: { item: Value; path: string }): boolean {
   return !/^[/~]/.test(source) || path.startsWith(`${item.source.folder}/`);
-}
-
-/** Returns the absolute path of a file or folder that a Compose file names. */
-function localPath(source: string, { item, project }: { item: Value; project: Project }): string {
-  const home = () => project.variables.setting("HOME") ?? "~";
-  return resolve(item.source.folder, source.replace(/^~(?=\/|$)/, home));
 }
 
 /**

@@ -28,7 +28,7 @@ export interface HostMount {
 /** Returns the file in which this machine remembers something about a project; undefined if the user has no home. */
 export function statePath(
   { folder, application }: ProjectKey,
-  { kind, io }: { kind: "consent" | "notes"; io: Io },
+  { kind, io }: { kind: "consent" | "notes" | "home"; io: Io },
 ): string | undefined {
   const state = stateFolder(io);
   const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);

@@ -24,6 +24,7 @@ import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { isOnNode } from "../mounts/root.ts";
+import { homeOfSudoUser } from "../../sudo_user.ts";
 import { stateFolder } from "./state.ts";
 
 /** The command that asks. Without `api`, it calls no agent. */
@@ -184,10 +185,7 @@ function checkoutsFile(io: Io): string | undefined {
 
 /** A user may check a project out, and then deploy it with sudo, which changes HOME. The entries can only make a command stricter. */
 function checkoutsFileOfSudoUser(io: Io): string | undefined {
-  const user = io.env("SUDO_USER");
-  if (!user) return undefined;
-  const accounts = io.readTextFile("/etc/passwd").split("\n").map((line) => line.split(":"));
-  const home = accounts.find(([name]) => name === user)?.at(5);
+  const home = homeOfSudoUser(io);
   return home && `${home}/.local/state/hypercore/checkouts.json`;
 }
 

@@ -40,8 +40,9 @@ export async function barrierOf(
   const containers = own.filter((each) => !isBlocked(each) || isOfApplication(each, application)).map((
     each,
   ) => isBlocked(each) ? nameOf(each).replace(new RegExp(`${SUFFIX}$`), "") : nameOf(each));
+  const options = { ...deployment.options, userHome: deployment.project.userHome };
   // A machine may have only the older docker-compose.
-  const config = await composeConfig(deployment).catch(() => defaultConfig(deployment, own));
+  const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
   // Nothing else stops a service that has no container, and only external networks.
   const unused = Object.entries(config.services)
     .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)

@@ -188,13 +188,18 @@ export class DockerEngine {
     await this.#run(["import", "-", name], { isChange: true, stdin: EMPTY_TAR });
   }
 
-  /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. */
-  async compose(args: readonly string[], signal: AbortSignal): Promise<string> {
+  /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. `home` is the directory that `~` means. */
+  async compose(
+    args: readonly string[],
+    { home, signal }: { home: string | undefined; signal: AbortSignal },
+  ): Promise<string> {
+    // Docker runs plugins and credential helpers from its configuration, so that must not come from another user's directory.
+    const config = this.env.DOCKER_CONFIG || `${this.env.HOME ?? "/root"}/.docker`;
     const limits = { timeoutMs: Infinity, maxOutputBytes: MAX_ANSWER_BYTES, keepsLastErrors: true, signal };
     const { code, stdout, stderr } = await runCommand({
       program: "docker",
       args: ["compose", ...args],
-      env: this.env,
+      env: { ...this.env, ...home && { HOME: home, DOCKER_CONFIG: config } },
       cwd: this.cwd(),
       ...limits,
     });

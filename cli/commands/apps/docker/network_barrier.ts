@@ -40,7 +40,9 @@ interface ComposeService {
 export async function composeConfig({ options, io }: ProjectSource): Promise<ComposeConfig> {
   const args = [...composeFlags(options, io), "--profile=*", "config", "--format=json"];
   using scope = new AbortScope([], { timeoutMs: CONFIG_MS });
-  return JSON.parse(await DockerEngine.find(io)!.compose(args, scope.signal));
+  return JSON.parse(
+    await DockerEngine.find(io)!.compose(args, { home: options.userHome, signal: scope.signal }),
+  );
 }
 
 /** Returns the shell commands with which Docker alone starts a blocked project, in its folder. */

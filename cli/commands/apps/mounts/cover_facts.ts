@@ -105,5 +105,6 @@ async function machineObstacle(folder: string, deployment: Deployment): Promise<
 
 function isCommon(folder: string, { project, io }: Deployment): boolean {
   if (folder === project.folder && !project.ownsFolder) return true;
-  return COMMON_FOLDER.test(folder) || belongsToNode(folder) || folder === io.env("HOME");
+  return COMMON_FOLDER.test(folder) || belongsToNode(folder) ||
+    [io.env("HOME"), project.userHome].includes(folder);
 }

@@ -17,6 +17,7 @@ import type { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { allowPaths, createPaths } from "../mounts/real_paths.ts";
 import { recordProjectFolder } from "../mounts/home.ts";
+import { rememberUserHome } from "../consent/user_home.ts";
 import { awaitCovers, withdrawUnusedConsents } from "../mounts/covering.ts";
 import { type Attempt, attemptOf, type Planned } from "../planned.ts";
 import { followRollout } from "../rollout.ts";
@@ -51,6 +52,7 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
     // From here on, replicas that need them may outlast a failure.
     allowed.move();
     for (const each of plans) await recordProjectFolder(each);
+    for (const each of plans) await rememberUserHome(each);
     code = await rollOutAll(attempts);
   } finally {
     if (code !== exitCode.ok) await undo(attempts, journal);

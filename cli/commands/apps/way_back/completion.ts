@@ -85,7 +85,8 @@ async function leavingOf(
   { options, api, io }: Undoing,
 ) {
   // JSON drops the options that are undefined, which must not fall back to those of another project.
-  const own = selection && { projectName: undefined, projectDirectory: undefined, ...selection };
+  const own = selection &&
+    { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
   return {
     application,
     services,

@@ -62,7 +62,7 @@ export async function volumeDestinations(
   const keys = Object.keys(leaving.compose?.config.services ?? {})
     .filter((key) => services.some(({ name }) => name === serviceNameOf(key)));
   const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES, "--", ...keys];
-  await withoutBarrier(() => engine.compose(create, signal), {
+  await withoutBarrier(() => engine.compose(create, { home: leaving.options.userHome, signal }), {
     application,
     engine,
     journal: leaving.journal,
@@ -163,7 +163,10 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
   if (project === undefined) return;
   const config = ["config", "--format=json", "--", ...leaving.services ?? []];
   const { services } = JSON.parse(
-    await engine.compose([...composeFlags(leaving.options, leaving.io), ...config], signal),
+    await engine.compose([...composeFlags(leaving.options, leaving.io), ...config], {
+      home: leaving.options.userHome,
+      signal,
+    }),
   );
   for (const container of project.containers) {
     const service = services[labelOf(container, "service")!];
@@ -181,11 +184,12 @@ export async function startProject(
   const engine = DockerEngine.find(io);
   if (engine === undefined) return false;
   const flags = composeFlags(options, io);
+  const run = { home: options.userHome, signal };
   const keys = services ??
-    (await engine.compose([...flags, "config", "--services"], signal)).split("\n").filter(Boolean);
+    (await engine.compose([...flags, "config", "--services"], run)).split("\n").filter(Boolean);
   const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
   const up = ["up", "--detach", KEEP_IMAGES, ...recreates ? ["--force-recreate"] : []];
-  await engine.compose([...flags, ...up, "--", ...wanted], signal);
+  await engine.compose([...flags, ...up, "--", ...wanted], run);
   return true;
 }
 

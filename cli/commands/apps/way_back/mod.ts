@@ -224,6 +224,7 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
         profile: [...profiles],
         projectName,
         projectDirectory,
+        userHome: options.userHome,
       },
       services: compose?.started,
       recreates: projects.some((other) => joins(writing, other)),

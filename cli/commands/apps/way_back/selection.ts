@@ -65,7 +65,17 @@ export async function selectProject(
   project.application.services = project.application.services.filter(({ name }) => wanted.includes(name));
   const { node, nodeId } = known;
   const root = rootAccess({ ...command, project })!;
-  const selected = { ...command, project, known, state, inventory, root, node, nodeId };
+  const selected = {
+    ...command,
+    options: { ...options, userHome: project.userHome },
+    project,
+    known,
+    state,
+    inventory,
+    root,
+    node,
+    nodeId,
+  };
   const deployed = (state?.services ?? []).filter(({ replicas }) => replicas > 0).map(({ name }) => name);
   return { ...selected, ...await selectInDocker(selected, [...active, ...deployed]) };
 }
@@ -136,7 +146,9 @@ export function startCommand(
     ...compose?.namesServices ? compose.started : [],
   ];
   const quoted = (word: string) => /^[\w./-]+$/.test(word) ? word : shellWord(word);
-  const start = words.map(quoted).join(" ");
+  // The command may be run with or without sudo.
+  const home = hasDocker && options.userHome !== undefined ? [`HOME=${quoted(options.userHome)}`] : [];
+  const start = [...home, ...words.map(quoted)].join(" ");
   return changesDirectory ? `cd ${quoted(io.cwd())} && ${start}` : start;
 }
 

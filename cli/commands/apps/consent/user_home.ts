@@ -1,0 +1,167 @@
+/**
+ * Decides which directory `~` and `${HOME}` mean in the Compose files of an application. For a new application that is the home directory
+ * of the user, or of the user who has run `sudo`. Afterwards the application keeps that directory, whoever deploys it.
+ */
+
+import { existsSync } from "node:fs";
+import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { connectApi } from "../../../client/mod.ts";
+import { readApplication, readOutline } from "../../../compose/mod.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { ComposeApplication, ComposeInput } from "../../../compose/types.ts";
+import { UsageError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import { homesOfAccounts } from "../../sudo_user.ts";
+import { type ProjectKey, readConsent, statePath } from "./state.ts";
+import type { Deployment, ProjectSource } from "../deployment.ts";
+import { isRootOnNode } from "../mounts/root.ts";
+
+/** The usual home directories. After `checkout`, the node may have no account for one. */
+const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
+
+/** What an application has used so far, in the cluster or in Docker. */
+interface Past {
+  /** The home directory that it keeps unless its mounts tell another. */
+  home?: string;
+  /** The host paths that its services have mounted, without symbolic links. */
+  paths: readonly string[];
+  /** Set if it has run in Docker, which has no containers of it any more. Every path that exists may then have been mounted. */
+  isDownInDocker?: boolean;
+}
+
+type Reading = ComposeApplication | UsageError;
+
+/** Reads an application with the home directory that it has had so far. Throws like {@linkcode readApplication}. */
+export async function readWithUserHome(
+  input: ComposeInput,
+  source: ProjectSource,
+): Promise<ComposeApplication> {
+  const first = tryReading(input);
+  const isRead = !(first instanceof UsageError);
+  if (isRead && first.userHome === undefined) return first;
+  // The files may be unreadable only because the home directory is the wrong one.
+  const past = isRead ? await pastOf(first, source) : await pastOf(keyOf(input, first), source);
+  const ownHome = input.environment.HOME;
+  const preferred = past.home ?? input.home ?? ownHome;
+  const candidates = new Set([preferred, input.home, ownHome, ...homesAround(past.paths, source)]);
+  const readings = [...candidates].filter((home) => home !== undefined)
+    .map((home) => home === (input.home ?? ownHome) ? first : tryReading({ ...input, home }));
+  const wasMounted = (path: string) => past.isDownInDocker ? existsSync(path) : past.paths.includes(path);
+  const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
+  // The sort is stable, so the preferred directory wins a tie.
+  const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
+  if (chosen instanceof UsageError) throw chosen;
+  return withNote(chosen, input);
+}
+
+/** Remembers the home directory of a deployment. That of an application without bind mounts could not be found again. */
+export async function rememberUserHome({ project, io }: Pick<Deployment, "project" | "io">): Promise<void> {
+  const path = statePath(project, { kind: "home", io });
+  if (path === undefined) return;
+  try {
+    await io.writePrivateFile(path, `${JSON.stringify({ home: project.userHome ?? "" })}\n`);
+  } catch (error) {
+    if (project.userHome === undefined) return;
+    await io.err(`warning: Cannot store what ~ means in "${path}": ${printable((error as Error).message)}\n`);
+  }
+}
+
+async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Promise<Past> {
+  const application = project.application.name;
+  if (!isRootOnNode({ options, io })) {
+    // Each machine has its own home directories, so only the deployments from this one count.
+    const isKnown = (await readConsent(project, io)).allowed.length > 0;
+    const remembered = rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
+    return { home: remembered && existsSync(remembered) ? remembered : undefined, paths: [] };
+  }
+  const api = connectApi(options, io);
+  const { folders, isDeployed } = await api.client(AppService).getFolders({ application })
+    .catch(api.failure(`Cannot find out what ~ means for "${application}"`));
+  const paths = [
+    ...folders?.rootMounts.flatMap(({ mount }) => realPathOf(mount!, folders) ?? []) ?? [],
+    ...folders?.origins.filter(({ kind }) => kind === "node").map(({ path }) => path) ?? [],
+  ].map(realPath);
+  const inDocker = options.fromDocker && !isDeployed ? await pathsInDocker(project, io) : [];
+  if (inDocker.length > 0) return { paths: inDocker };
+  if (!isDeployed && paths.length === 0 && folders?.claims === undefined) {
+    return { paths: [], isDownInDocker: options.fromDocker };
+  }
+  // Version 0.4.0 remembered nothing, and took the variable HOME also under sudo.
+  return { home: (rememberedHome(project, io) ?? io.env("HOME")) || undefined, paths };
+}
+
+/** Returns undefined if this machine remembers no deployment, and an empty text if the latest one used no home directory. */
+function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): string | undefined {
+  const path = statePath(project, { kind: "home", io });
+  try {
+    const home = path && JSON.parse(io.readTextFile(path)).home;
+    return typeof home === "string" ? home : undefined;
+  } catch {
+    return undefined; // missing or damaged
+  }
+}
+
+/** Returns the sources of the bind mounts that a project has in Docker, which tell whether it was started with `sudo`. */
+async function pathsInDocker(
+  { application, folder }: ProjectKey,
+  io: ProjectSource["io"],
+): Promise<string[]> {
+  const { DockerEngine } = await import("../docker/engine.ts");
+  const { projectsNamed, projectsOf } = await import("../docker/project.ts");
+  // The migration reports why Docker does not respond.
+  const docker = await DockerEngine.find(io)?.state().catch(() => undefined);
+  if (docker === undefined) return [];
+  const containers = projectsNamed(application.name, { projects: projectsOf(docker), folders: [folder] })
+    .flatMap(({ containers }) => containers);
+  return containers.flatMap(({ Mounts }) => Mounts).filter(({ Type }) => Type === "bind")
+    .map(({ Source }) => realPath(Source));
+}
+
+/** Returns the home directories that contain any of these paths. */
+function homesAround(paths: readonly string[], { io }: ProjectSource): string[] {
+  if (paths.length === 0) return [];
+  const ofAccounts = [...homesOfAccounts(io).values()].filter((home) =>
+    home !== "/" && paths.some((path) => isWithin(path, realPath(home)))
+  );
+  return [...ofAccounts, ...paths.flatMap((path) => USUAL_HOME.exec(path)?.[0] ?? [])];
+}
+
+function bindSources(reading: Reading): string[] {
+  if (reading instanceof UsageError) return [];
+  return reading.application.services.flatMap(({ template }) => template!.mounts)
+    .filter(({ type }) => type === "bind").map(({ source }) => realPath(source));
+}
+
+function tryReading(input: ComposeInput): Reading {
+  try {
+    return readApplication(input);
+  } catch (error) {
+    if (error instanceof UsageError) return error;
+    throw error;
+  }
+}
+
+/** Returns the name and directory of a project that could not be read. Throws `failure` if even these are unknown. */
+function keyOf(input: ComposeInput, failure: UsageError): ProjectKey {
+  for (const home of new Set([input.home, undefined])) {
+    try {
+      const { name, folder } = readOutline({ ...input, home });
+      return { application: { name }, folder: folder! };
+    } catch (error) {
+      if (!(error instanceof UsageError)) throw error;
+    }
+  }
+  throw failure;
+}
+
+/** Adds a note if `~` is not what it is in the shell of the user who has typed the command. */
+function withNote(project: ComposeApplication, { home, environment }: ComposeInput): ComposeApplication {
+  const usual = home ?? environment.HOME;
+  if (usual === undefined || project.userHome === undefined || project.userHome === usual) return project;
+  const text =
+    `~ and \${HOME} still mean ${project.userHome} for "${project.application.name}", and not ${usual}; ` +
+    "to use another directory, write its whole path";
+  return { ...project, notes: [...project.notes, { kind: "warning", text: printable(text, Infinity) }] };
+}
