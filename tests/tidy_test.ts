@@ -22,6 +22,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/floating/networks.ts",
     "runtime/network/interface_names.ts",
     "runtime/network/probe/listening_sockets.ts",
+    "runtime/network/probe/machine_ports.ts",
     "runtime/traces.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",

@@ -76,6 +76,11 @@ export class RootAccess {
     return allowedFolder(wanted, new Allowlist({ dataDir: this.dataDir }).recordedPaths()) !== undefined;
   }
 
+  /** Returns the TCP and UDP ports of this node that all its workloads may reach. */
+  allowedPorts(): number[] {
+    return this.#allowlist.ports();
+  }
+
   /** Returns the paths of this node to which some workloads may write. */
   writablePaths(): AllowedPath[] {
     return this.#paths().filter(({ access }) => access !== "ro");

@@ -20,14 +20,21 @@ export function refuseNamedAddresses(services: readonly ReadService[], model: Ma
   const settings = [...services.flatMap(settingsOfService), ...settingsIn(entryOf(model, "configs"))];
   for (const { value, instead } of fixed) {
     const address = textOf(value);
-    const whole = new RegExp(`(?<![\\w.])${RegExp.escape(address)}(?!\\w|\\.\\d)`, "i");
-    const user = settings.find(({ text }) => address !== "" && whole.test(text));
+    const user = settings.find(({ text }) => namesAddress(text, address));
     if (user === undefined) continue;
     const reason = `addresses cannot be chosen, but ${printable(user.path)} relies on ${printable(address)}`;
     throw invalid(value, `${reason}; ${/\.dns($|\[)/.test(user.path) ? INSTEAD_OF_DNS : instead}`);
   }
 }
 
+/** Reports whether a text contains a whole address or network, and not only a longer one. */
+export function namesAddress(text: string, address: string): boolean {
+  return address !== "" && new RegExp(`(?<![\\w.])${RegExp.escape(address)}(?!\\w|\\.\\d)`, "i").test(text);
+}
+
+/** What to write in a setting that names a network's gateway, or its subnet. */
+export const INSTEAD_OF_GATEWAY = "use a name that extra_hosts maps to host-gateway instead";
+export const INSTEAD_OF_SUBNET = "write the ranges of the agents' --subnet and --subnet-pool there instead";
 const INSTEAD_OF_DNS = "remove that entry, and the service resolves names as its node does";
 
 function fixedAddressesOf({ section, service }: ReadService, model: Mapping) {
@@ -40,11 +47,8 @@ function fixedAddressesOf({ section, service }: ReadService, model: Mapping) {
     ...ADDRESS_KEYS.flatMap((key) =>
       find([...networks.values()], { key, instead: `use the name ${service.name} instead` })
     ),
-    ...find(ranges, { key: "gateway", instead: "use a name that extra_hosts maps to host-gateway instead" }),
-    ...find(ranges, {
-      key: "subnet",
-      instead: "write the ranges of the agents' --subnet and --subnet-pool there instead",
-    }),
+    ...find(ranges, { key: "gateway", instead: INSTEAD_OF_GATEWAY }),
+    ...find(ranges, { key: "subnet", instead: INSTEAD_OF_SUBNET }),
   ];
 }
 

@@ -144,21 +144,28 @@ function withoutFixedAddress(service: string): Wording {
   };
 }
 
-/** Throws for the `driver_opts` of a network with which Docker restricts who can reach its services. */
-function refuseProtections(options: Value): void {
-  const address = entryOf(options, "com.docker.network.bridge.host_binding_ipv4");
-  if (address !== undefined && plain(address) !== "0.0.0.0") {
-    throw invalid(
-      address,
-      "it is not supported; write the address in each entry of ports instead",
-    );
+/** Returns why a network with this driver is rejected, and what to do; undefined if the driver is supported. */
+export function networkDriverProblem(driver: string): string | undefined {
+  if (["", "bridge", "overlay", "default"].includes(driver)) return undefined;
+  return `the driver ${
+    printable(driver)
+  } is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`;
+}
+
+/** Returns why an entry of a network's `driver_opts` is rejected, and what to do. Those are the options with which Docker restricts who can reach the services. */
+export function networkOptionProblem(name: string, value: string): string | undefined {
+  if (name === "com.docker.network.bridge.host_binding_ipv4" && value !== "0.0.0.0") {
+    return "it is not supported; write the address in each entry of ports instead";
   }
-  const isOpen = entryOf(options, "com.docker.network.bridge.enable_icc");
-  if (isOpen !== undefined && /^(0|f|false)$/i.test(String(plain(isOpen)))) {
-    throw invalid(
-      isOpen,
-      "the services of a network can reach each other; give them separate networks instead",
-    );
+  if (name === "com.docker.network.bridge.enable_icc" && /^(0|f|false)$/i.test(value)) {
+    return "the services of a network can reach each other; give them separate networks instead";
+  }
+}
+
+function refuseProtections(options: Value): void {
+  for (const [name, entry] of entriesOf(options)) {
+    const problem = isNull(entry) ? undefined : networkOptionProblem(name, String(plain(entry)));
+    if (problem !== undefined) throw invalid(entry, problem);
   }
 }
 
@@ -177,13 +184,9 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
       option.startsWith("x-")
     ) continue;
     if (option === "driver") {
-      if (["", "bridge", "overlay", "default"].includes(textOf(entry))) continue;
-      throw invalid(
-        entry,
-        `the driver ${
-          printable(textOf(entry))
-        } is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`,
-      );
+      const problem = networkDriverProblem(textOf(entry));
+      if (problem === undefined) continue;
+      throw invalid(entry, problem);
     }
     if (option === "driver_opts") refuseProtections(entry);
     notes.detail(entry, "it has no effect; services of a network reach each other by name");
@@ -194,10 +197,12 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
 
 /** Returns the cluster-wide form of a network's name in Docker. */
 export function networkNameOf(value: Value, name: string): string {
-  return parsedBy(
-    { ...value, kind: "scalar", value: name.toLowerCase().replaceAll(".", "-") },
-    parseNetworkName,
-  );
+  return parsedBy({ ...value, kind: "scalar", value: normalizedNetworkName(name) }, parseNetworkName);
+}
+
+/** Like {@linkcode networkNameOf}, but does not check that the result is a valid name. */
+export function normalizedNetworkName(name: string): string {
+  return name.toLowerCase().replaceAll(".", "-");
 }
 
 function addAliases(aliases: string[], names: readonly string[]): void {

@@ -117,17 +117,17 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
     options !== undefined &&
     [...entriesOf(options).values()].some((value) => !isNull(value) && textOf(value) !== "")
   ) {
-    throw invalid(options, insteadOfMounting(options));
+    const type = entryOf(options, "type");
+    throw invalid(options, insteadOfMounting(type && textOf(type)));
   }
   const labels = entryOf(definition, "labels");
   if (labels !== undefined) notes.detail(labels, "they have no effect");
   return externalName(definition, key) ?? (given && textOf(given) || `${name}_${key}`);
 }
 
-/** Returns why a volume with these `driver_opts` is refused, and what to do. */
-function insteadOfMounting(options: Value): string {
-  const type = entryOf(options, "type");
-  return type !== undefined && /^(nfs|cifs|smb)/.test(textOf(type))
+/** Returns why a volume with `driver_opts` of this `type` is refused, and what to do. */
+export function insteadOfMounting(type = ""): string {
+  return /^(nfs|cifs|smb)/.test(type)
     ? "nodes do not mount network file systems; mount the share on each node, such as at /mnt/share, give the service that path " +
       "instead of the volume, and list it in x-hypercore.shared_folders"
     : "only those of a bind mount or a tmpfs are supported; mount the file system on a node, and give the service its path";

@@ -39,15 +39,15 @@ export function blocksOf(firewall: Firewall, site: Site): Block[] {
     const closed = general.filter(({ need, certainty, protocol, port }) =>
       need === "published" && certainty === "all" && protocol === ports.protocol && port === ports.port
     );
-    return visitors.flatMap((visitor) => blocksOfVisit(visitOf(visitor, ports), filters))
+    return visitors.flatMap((visitor) => blocksOfClient(visitOf(visitor, ports), filters))
       .filter((block) => !closed.some((each) => chainKey(each) === chainKey(block)));
   });
   return [...new Map([...general, ...partial].map((block) => [JSON.stringify(block), block])).values()];
 }
 
-/** Returns the chains that surely drop the connection of one visitor. Their certainty is `some`, since other visitors may pass. */
-export function blocksOfVisit(visit: Connection, firewall: Firewall): Block[] {
-  return blocksOfConnection(visit, firewall).filter(({ certainty }) => certainty === "all")
+/** Returns the chains that surely drop the connection of one client. Their certainty is `some`, since other clients may pass. */
+export function blocksOfClient(connection: Connection, firewall: Firewall): Block[] {
+  return blocksOfConnection(connection, firewall).filter(({ certainty }) => certainty === "all")
     .map((block) => ({ ...block, certainty: "some" }));
 }
 

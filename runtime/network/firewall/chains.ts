@@ -19,6 +19,8 @@ export interface Packet {
   isLocal: boolean;
   /** Whether its connection came to a published port, so that it is translated and marked. */
   isPublished: boolean;
+  /** The port to which the client has connected; set only if Docker has translated the destination. */
+  dockerPort?: number;
 }
 
 /** A rule of nftables or iptables. `unknown` is a verdict of another program, or from a map that was not listed. */
@@ -117,6 +119,11 @@ export function isIn(address: string | undefined, network: string): Truth {
   if (address === undefined || !ipaddr.isValid(base) || bits?.includes(".")) return undefined;
   const [ours, theirs] = [ipaddr.parse(address), ipaddr.parse(base)];
   return ours.kind() === theirs.kind() && ours.match(theirs, Number(bits ?? ours.toByteArray().length * 8));
+}
+
+/** Reports whether the destination of a packet's connection was translated (DNAT). */
+export function isTranslated({ isPublished, dockerPort }: Packet): boolean {
+  return isPublished || dockerPort !== undefined;
 }
 
 /** Returns the names and the number by which rules refer to a packet's protocol. */

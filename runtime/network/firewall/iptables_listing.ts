@@ -10,6 +10,7 @@ import {
   type BaseChain,
   hasName,
   isIn,
+  isTranslated,
   not,
   type Packet,
   protocolNames,
@@ -42,7 +43,9 @@ function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
   let module = "";
   const plain = text.replace(/"(\\.|[^"\\])*"/g, "text");
   for (
-    const [, negation, option, value = ""] of plain.matchAll(/(! )?(-\S+)(?: ([^-!]\S*))?(?: [^-!]\S*)*/g)
+    const [, negation, option, value = "", rest] of plain.matchAll(
+      /(! )?(-\S+)(?: ([^-!]\S*))?((?: [^-!]\S*)*)/g,
+    )
   ) {
     if (option === "-j" || option === "-g") {
       const kind = option === "-j" ? "jump" : "goto";
@@ -54,7 +57,7 @@ function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
     if (option === "-m") module = value;
     else if (option !== "--comment") {
       const name = option === "--mark" ? module : option;
-      const values = value.split(",");
+      const values = option === "--tcp-flags" ? [value + rest] : value.split(",");
       tests.push((packet) => {
         const matches = any(values.map((each) => compare(packet, { name, value: each })));
         return negation ? not(matches) : matches;
@@ -76,16 +79,23 @@ function compare(packet: Packet, { name, value }: { name: string; value: string 
       return unanimous((name === "-i" ? packet.iif : packet.oif).map((each) => hasName(each, value, "+")));
     case "--sport":
     case "--sports":
+      return isInRange(packet.sport, value);
     case "--dport":
-    case "--dports": {
-      const port = name.startsWith("--s") ? packet.sport : packet.dport;
-      const [first, last = first] = value.split(":").map(Number);
-      return port === undefined ? undefined : first <= port && port <= last;
+    case "--dports":
+      return isInRange(packet.dport, value);
+    case "--ctorigdstport":
+      return isInRange(packet.dockerPort, value);
+    case "--ctdir":
+      return packet.state === "new" ? value === "ORIGINAL" : undefined;
+    case "--tcp-flags": {
+      // The first packet has no flag but SYN.
+      const [examined, expected] = value.split(" ");
+      return packet.state === "new" ? expected === (examined.includes("SYN") ? "SYN" : "NONE") : undefined;
     }
     case "--state":
     case "--ctstate":
       if (value === "SNAT") return undefined;
-      return value === "DNAT" ? packet.isPublished : value === packet.state.toUpperCase();
+      return value === "DNAT" ? isTranslated(packet) : value === packet.state.toUpperCase();
     case "--dst-type":
       return value === (packet.isLocal ? "LOCAL" : "UNICAST");
     case "--rt-type":
@@ -97,4 +107,9 @@ function compare(packet: Packet, { name, value }: { name: string; value: string 
     default:
       return undefined;
   }
+}
+
+function isInRange(port: number | undefined, range: string): Truth {
+  const [first, last = first] = range.split(":").map(Number);
+  return port === undefined ? undefined : first <= port && port <= last;
 }

@@ -2,6 +2,7 @@
  * Finds out what the firewalls of other programs drop of a node's traffic. Never changes them (docs/explanations/network.md).
  * nft_listing.ts and iptables_listing.ts read their rules, needs.ts and visitors.ts list the traffic, and blocks.ts sends it through
  * chains.ts on paper. advice.ts words the result, and the commands that open the firewall.
+ * docker_comparison.ts tells what changes when a container migrates from Docker.
  */
 
 import { type RunCommand, runCommand } from "../../lib/command.ts";
@@ -17,6 +18,12 @@ import { parseNft } from "./nft_listing.ts";
 
 export { type Advice, adviceFor } from "./advice.ts";
 export { type Block, blocksOf, type Firewall } from "./blocks.ts";
+export {
+  compareHostPort,
+  comparePublishedPort,
+  type DockerLink,
+  type OpenedPort,
+} from "./docker_comparison.ts";
 export { clusterPorts, type Ports, type Site } from "./needs.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -11,6 +11,7 @@ export const WORKLOAD_NEEDS = {
   services: "connections between workloads",
   remote: "connections with the workloads of other nodes",
   outside: "connections of workloads to the outside",
+  host: "connections of workloads to the machine's own ports",
   proxy: "the agent's connections to workloads",
   forwarding: "the forwarding of published ports",
   resolver: "the node's DNS queries",

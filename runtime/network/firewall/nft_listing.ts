@@ -10,6 +10,7 @@ import {
   type BaseChain,
   hasName,
   isIn,
+  isTranslated,
   not,
   type Packet,
   protocolNames,
@@ -96,7 +97,7 @@ function comparisonOf({ meta, ct, payload, fib, concat }: Json, packet: Packet):
   if (meta) return metaComparison(meta.key, packet);
   if (payload) return payloadComparison(payload, packet);
   if (ct?.key === "state") return oneOf([packet.state]);
-  if (ct?.key === "status") return (value) => value === "dnat" ? packet.isPublished : undefined;
+  if (ct?.key === "status") return (value) => value === "dnat" ? isTranslated(packet) : undefined;
   if (fib?.result === "type" && `${fib.flags}` === "daddr") {
     return oneOf([packet.isLocal ? "local" : "unicast"]);
   }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { PortProber } from "../probe/port_prober.ts";
-import { adviceFor, blocksOf, readFirewall, type Site } from "./mod.ts";
+import { adviceFor, blocksOf, comparePublishedPort, readFirewall, type Site } from "./mod.ts";
 
 const PORT = { protocol: "tcp", port: 8080, lastPort: 8080 };
 const SITE: Site = {
@@ -85,6 +85,67 @@ Deno.test("the visitors whom a firewall drops are named, and the commands admit 
       assert.deepEqual(await dropped(expected), expected);
       await sh(node, adviceFor(blocks).flatMap(({ commands }) => commands).join("\n"));
       assert.deepEqual([await dropped([]), await read()], [[], []]);
+    });
+  }
+});
+
+/** The rules with which Docker publishes port 80 of a container as 8080. */
+const DOCKER = `iptables-nft -t nat -A PREROUTING -p tcp --dport 8080 -j DNAT --to-destination 172.18.0.2:80
+  iptables-nft -N DOCKER-USER; iptables-nft -P FORWARD DROP; iptables-nft -A FORWARD -j DOCKER-USER
+  iptables-nft -A FORWARD -i br-1 -j ACCEPT; iptables-nft -A FORWARD -d 172.18.0.2 -o br-1 -p tcp --dport 80 -j ACCEPT`;
+const FROM_INTERNET = "iptables-nft -A DOCKER-USER -i eth0 ! -s 192.168.0.0/16 -p tcp";
+
+/** A script that makes a firewall beside Docker, and the visitors whom it drops with Docker and without. */
+const MIGRATIONS: Record<string, [script: string, before: string[], after: string[]]> = {
+  "Docker bypasses the input chain": [`${IPTABLES_DROPS} -s 192.168.7.0/24 -j ACCEPT`, [], ["internet"]],
+  "both paths are closed": [
+    `${IPTABLES_DROPS} -s 192.168.7.0/24 -j ACCEPT; ${FROM_INTERNET} --syn -d 172.16.0.0/12 -j DROP`,
+    ["internet"],
+    ["internet"],
+  ],
+  "only DOCKER-USER protects the port": [
+    `${FROM_INTERNET} -m conntrack --ctorigdstport 8080 --ctdir ORIGINAL -j DROP`,
+    ["internet"],
+    [],
+  ],
+  "nftables forwards what is translated": [
+    `${
+      input("policy drop")
+    }; nft 'table inet filter { chain forward { type filter hook forward priority 0; policy drop;
+       ct status dnat accept; }; }'`,
+    [],
+    ["internet", "lan"],
+  ],
+};
+
+Deno.test("the comparison with Docker names the visitors whom the kernel treats differently", async (t) => {
+  await using lab = await setUp();
+  await using container = await TestHost.create();
+  const { node, prober, dropped } = lab;
+  await sh(
+    node,
+    `ip link add br-1 up type veth peer name eth0 netns ${container.name}; ip address add 172.18.0.1/16 dev br-1
+     sysctl -qw net.ipv4.ip_forward=1`,
+  );
+  await sh(
+    container,
+    "ip address add 172.18.0.2/16 dev eth0; ip link set eth0 up; ip route add default via 172.18.0.1",
+  );
+  using _server = prober.within(container.netnsPath, () => Deno.listen({ port: 80 }));
+  const target = { bridge: "br-1", address: "172.18.0.2", port: 80 };
+  for (const [name, [script, before, after]] of Object.entries(MIGRATIONS)) {
+    await t.step(name, async () => {
+      await sh(node, `nft flush ruleset; ${DOCKER}; ${script}`);
+      assert.deepEqual(await dropped(before), before);
+      const firewall = await readFirewall({ run: node.runCommand });
+      const { closed, opened } = comparePublishedPort({ ...PORT, target }, { ...SITE, firewall });
+      await sh(node, "iptables-nft -t nat -F");
+      assert.deepEqual(await dropped(after), after);
+      assert.deepEqual(closed.map(({ need }) => need), after.filter((origin) => !before.includes(origin)));
+      assert.deepEqual(
+        opened.map(({ origin }) => origin),
+        before.filter((origin) => !after.includes(origin)),
+      );
     });
   }
 });

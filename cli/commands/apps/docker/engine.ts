@@ -16,7 +16,7 @@ const MAX_ANSWER_BYTES = 64 << 20;
 const MAX_NAMES = 500;
 const EMPTY_TAR = "\0".repeat(1024);
 /** Errors about an object that does not exist. That about a missing socket has "no such file". */
-const MISSING = /no such (object|container|image|volume)|not known/i;
+const MISSING = /no such (object|container|image|volume|network)|not known|network \S+ not found/i;
 
 /** All containers and volumes of an engine. */
 export interface DockerState {
@@ -47,7 +47,11 @@ export interface DockerContainer {
     User?: string;
     Volumes?: Record<string, unknown> | null;
   };
-  NetworkSettings?: { Networks: Record<string, DockerEndpoint> | null };
+  NetworkSettings?: {
+    Networks: Record<string, DockerEndpoint> | null;
+    /** The host ports that a running container has, by its own ports such as `80/tcp`. */
+    Ports?: Record<string, { HostPort: string }[] | null> | null;
+  };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };
     UsernsMode: string;
@@ -63,9 +67,24 @@ export interface DockerContainer {
 
 /** The settings of a container in a network. */
 interface DockerEndpoint {
+  /** IPv4 addresses of the container, and of the machine; empty unless the container runs. */
+  IPAddress?: string;
+  Gateway?: string;
   Aliases?: string[] | null;
   Links?: string[] | null;
   IPAMConfig?: { IPv4Address?: string; IPv6Address?: string } | null;
+}
+
+/** The part of `docker network inspect` that a move needs. */
+export interface DockerNetwork {
+  Name: string;
+  Driver: string;
+  Internal: boolean;
+  /** Set for a network that only holds settings, such as a placeholder of network_barrier.ts. */
+  ConfigOnly?: boolean;
+  IPAM: { Config: { Subnet?: string; Gateway?: string }[] | null };
+  Labels: Record<string, string> | null;
+  Options: Record<string, string> | null;
 }
 
 /** The part of `docker volume inspect` that a move needs. */
@@ -137,6 +156,10 @@ export class DockerEngine {
     return names.split("\n").filter(Boolean);
   }
 
+  async allNetworks(): Promise<DockerNetwork[]> {
+    return await this.inspect("network", await this.#list(["network", "ls"]));
+  }
+
   /** Returns all containers, also the stopped ones. */
   async containers(): Promise<DockerContainer[]> {
     return await this.inspect("container", await this.#list(["ps", "--all"]));
@@ -160,6 +183,7 @@ export class DockerEngine {
   /** Returns those of the objects that exist. */
   inspect(kind: "container", names: readonly string[]): Promise<DockerContainer[]>;
   inspect(kind: "volume", names: readonly string[]): Promise<DockerVolume[]>;
+  inspect(kind: "network", names: readonly string[]): Promise<DockerNetwork[]>;
   inspect(kind: "image", names: readonly string[]): Promise<DockerImage[]>;
   async inspect(kind: string, names: readonly string[]): Promise<unknown[]> {
     const found: unknown[] = [];

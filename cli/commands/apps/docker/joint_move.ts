@@ -28,6 +28,8 @@ import {
   serviceOf,
   writtenPaths,
 } from "./project.ts";
+import { externalProblem } from "./reachability/externals.ts";
+import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove, requireAllData } from "./survey.ts";
 
@@ -48,6 +50,7 @@ export async function planJointMove(
   const command = { ...own, action: actionOf(own) };
   await refuseIfPresent(command);
   const found = await findDocker(own).catch(failureOf(own));
+  const networks = await found.engine.allNetworks().catch(failureOf(own));
   const all = await chooseProjects(found, command);
   const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
   const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
@@ -55,6 +58,8 @@ export async function planJointMove(
   const plans: Planned[] = [];
   for (const [at, project] of moving.entries()) {
     const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
+    const external = externalProblem(deployment.project.application, { ...found, project, networks });
+    if (external !== undefined) failureOf(deployment)(new CommandError(external));
     await requireAllData(deployment, { ...found, project }).catch(failureOf(deployment));
     const later = moving.slice(at + 1);
     const sharedVolumes = volumesToShare(deployment, { ...found, project, later });
@@ -77,11 +82,12 @@ export async function planJointMove(
   checkSharedFolders(plans, command.action);
   checkSharedVolumes(plans, { ...command, docker: found.docker });
   const cuts = planCuts(plans, { ...command, all, docker: found.docker });
+  const reachability = await planReachability(plans, { ...command, all, networks, docker: found.docker });
   const final = plans.at(-1)!;
   return plans.with(-1, {
     ...final,
-    paragraphs: [...final.paragraphs, cuts.paragraph],
-    json: { ...final.json, ...cuts.json },
+    paragraphs: [...final.paragraphs, cuts.paragraph, reachability.paragraph],
+    json: { ...final.json, ...cuts.json, ...reachability.json },
   });
 }
 

@@ -118,7 +118,8 @@ export function actionOf({ project: { application } }: Pick<Deployment, "project
   return `Cannot move "${application.name}" from Docker`;
 }
 
-function isLocalApi({ options }: Pick<Deployment, "options">): boolean {
+/** Reports whether the command calls an agent at an address of this machine. */
+export function isLocalApi({ options }: Pick<Deployment, "options">): boolean {
   if (sshDestination(options) !== undefined) return false;
   const host = bareHost(apiUrl(options));
   return isLoopback(host) || Deno.networkInterfaces().some(({ address }) => address === host);

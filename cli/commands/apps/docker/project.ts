@@ -2,7 +2,7 @@
 
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import type { DockerContainer, DockerImage, DockerState, DockerVolume } from "./engine.ts";
+import type { DockerContainer, DockerImage, DockerNetwork, DockerState, DockerVolume } from "./engine.ts";
 
 /** What Docker has of a Compose project. */
 export interface DockerProject {
@@ -81,7 +81,7 @@ export function nameOf({ Name }: DockerContainer): string {
 
 /** Returns the label `com.docker.compose.KEY`. */
 export function labelOf(
-  object: DockerContainer | DockerImage | DockerVolume,
+  object: DockerContainer | DockerImage | DockerNetwork | DockerVolume,
   key: string,
 ): string | undefined {
   return ("Config" in object ? object.Config.Labels : object.Labels)?.[`com.docker.compose.${key}`];

@@ -1,0 +1,85 @@
+/** Applies the rules for the networks and volumes of a Compose file to external ones, whose settings only Docker knows. Without I/O. */
+
+import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { INSTEAD_OF_GATEWAY, INSTEAD_OF_SUBNET, namesAddress } from "../../../../compose/fixed_addresses.ts";
+import {
+  networkDriverProblem,
+  networkOptionProblem,
+  normalizedNetworkName,
+} from "../../../../compose/service/network_keys.ts";
+import { insteadOfMounting } from "../../../../compose/service/volumes.ts";
+import type { Move } from "../choices.ts";
+import type { DockerNetwork, DockerVolume } from "../engine.ts";
+import { labelOf } from "../project.ts";
+import { settingsOf } from "./mentions.ts";
+
+/**
+ * Returns why an external network or volume cannot migrate, with the remedy; undefined if all can. A volume with another driver than `local`
+ * is left to `moveProblem`, which accepts it once its files were imported.
+ */
+export function externalProblem(
+  application: Move["application"],
+  { project, docker, networks }: Omit<Move, "application"> & { networks: readonly DockerNetwork[] },
+): string | undefined {
+  const services = application.services.filter(({ isDisabled }) => !isDisabled);
+  const usersOf = ({ Name }: DockerNetwork) =>
+    services.filter(({ template }) => template!.networks.includes(normalizedNetworkName(Name)));
+  const used = networks.filter((network) => !network.ConfigOnly && usersOf(network).length > 0);
+  const mounted = new Set(services.flatMap(({ externalVolumes }) => externalVolumes));
+  return [
+    ...used.filter((network) => labelOf(network, "project") !== project.name).flatMap((network) => [
+      driverProblem(network),
+      ...usersOf(network).map((service) => isolationProblem(service, { network, used })),
+      addressProblem(network, services),
+    ]),
+    ...docker.volumes.filter(({ Name }) => mounted.has(Name)).map(volumeProblem),
+  ].find((problem) => problem !== undefined);
+}
+
+function driverProblem({ Name, Driver, Options }: DockerNetwork): string | undefined {
+  const problem = networkDriverProblem(Driver);
+  if (problem !== undefined) {
+    return `the external network ${Name}: ${problem}. Then remove the network from the Compose files`;
+  }
+  for (const [option, value] of Object.entries(Options ?? {})) {
+    const problem = networkOptionProblem(option, value);
+    if (problem === undefined) continue;
+    return `the external network ${Name} has the option ${option}=${value}: ${problem}. Then use a network without this option`;
+  }
+}
+
+/** A service has no access to the outside if all its networks are internal. Later deployments know that only from the files. */
+function isolationProblem(
+  { name, template }: Service,
+  { network, used }: { network: DockerNetwork; used: readonly DockerNetwork[] },
+): string | undefined {
+  const internal = used.filter(({ Internal }) => Internal).map(({ Name }) => normalizedNetworkName(Name));
+  if (template!.internal || !template!.networks.every((each) => internal.includes(each))) return undefined;
+  return `the external network ${network.Name} is internal, and ${name} would get access to the outside; ` +
+    `add "internal: true" beside "external: true" to each external network of ${name}`;
+}
+
+function addressProblem({ Name, IPAM }: DockerNetwork, services: readonly Service[]): string | undefined {
+  const addresses = (IPAM.Config ?? []).flatMap(({ Gateway = "", Subnet = "" }) => [
+    { address: Gateway, instead: INSTEAD_OF_GATEWAY },
+    { address: Subnet, instead: INSTEAD_OF_SUBNET },
+  ]);
+  for (const { place, text } of services.flatMap(settingsOf)) {
+    const named = addresses.find(({ address }) => namesAddress(text, address));
+    if (named === undefined) continue;
+    return `the external network ${Name} will have other addresses, but ${place} relies on ${named.address}; ${named.instead}`;
+  }
+}
+
+/** Never prints the option `o`, which can contain a password. */
+function volumeProblem({ Name, Driver, Options }: DockerVolume): string | undefined {
+  if (Driver !== "local" || Object.values(Options ?? {}).every((value) => value === "")) return undefined;
+  const { type, o: options = "", device } = Options!;
+  if (/\br?bind\b/.test(options)) {
+    return `the external volume ${Name} is a bind mount of ${device}; give the services that path instead of the volume`;
+  }
+  if (type === "tmpfs") {
+    return `the external volume ${Name} is a tmpfs, and would be on the disk; give the services a tmpfs instead of the volume`;
+  }
+  return `the external volume ${Name} has driver options: ${insteadOfMounting(type)}`;
+}

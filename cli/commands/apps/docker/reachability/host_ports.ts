@@ -1,0 +1,174 @@
+/** Decides which connections of the services to this machine a migration ends. Without I/O. */
+
+import { allowCommand } from "../../../../../agent/node/root_access.ts";
+import {
+  adviceFor,
+  type Block,
+  compareHostPort,
+  type DockerLink,
+  type Firewall,
+} from "../../../../../runtime/network/firewall/mod.ts";
+import { portsText } from "./published_ports.ts";
+
+/** Maximum number of ports that the plan lists although no use of them was found. `--json` has all. */
+const MAX_LISTED_PORTS = 20;
+
+/** A port of this machine that will still be served after the migration. */
+export interface HostPort {
+  protocol: string;
+  port: number;
+  /** The only address on which the port is open; absent for all. */
+  address?: string;
+  /** The program or container that serves it; empty if that is unknown. */
+  owner: string;
+  /** Whether Docker forwards the port to a container. Such connections do not pass the firewall's input chain. */
+  isForwarded: boolean;
+}
+
+/** A sign that a service connects to this machine. */
+export interface Use {
+  /** The address or name to which the service connects. */
+  host: string;
+  /** The ports to which it may connect; empty if nothing tells. */
+  ports: readonly number[];
+  /** Whether `ports` is known, and not a guess. */
+  isExact: boolean;
+  /** The setting or file that names the host; absent for a connection that the kernel has seen. */
+  place?: string;
+  /** Whether the service surely means to connect, as with a variable. A file may be a log that only names a client. */
+  isDeliberate: boolean;
+}
+
+/** A service that will have a network of its own. */
+export interface Client {
+  /** `APPLICATION/SERVICE`. */
+  name: string;
+  /** Absent if no container of the service runs. */
+  link?: DockerLink;
+  uses: readonly Use[];
+}
+
+/** This machine, as it will be after the migration. */
+export interface Machine {
+  ports: readonly HostPort[];
+  /** The ports that `node allow` has opened to workloads. */
+  allowedPorts: readonly number[];
+  /** The addresses that the services reach now, and that will be gone. */
+  vanishingAddresses: readonly string[];
+  firewall: Firewall;
+  /** An IPv4 address that a workload of this node could have. */
+  workload: string;
+}
+
+/** A service that uses a port. */
+interface Connection {
+  service: string;
+  port: HostPort;
+  place?: string;
+}
+
+/** What the services will no longer reach. */
+export interface HostLosses {
+  /** The connections that need `node allow`. */
+  disallowed: Connection[];
+  /** The chains of the machine's firewall that would drop used connections even then. */
+  blocks: Block[];
+  /** The other TCP ports that the services can reach now, and that they will not reach. */
+  unused: HostPort[];
+  /** The services that name this machine in a setting, without a port that is served. */
+  unclear: (Use & { service: string })[];
+  /** The uses of addresses that will be gone. */
+  vanishing: (Use & { service: string })[];
+}
+
+/** Compares what the services reach on this machine in Docker with what they will reach. */
+export function hostLosses(clients: readonly Client[], machine: Machine): HostLosses {
+  const { firewall, workload, allowedPorts, vanishingAddresses } = machine;
+  const reachable = clients.flatMap(({ name: service, link, uses }) =>
+    machine.ports.flatMap((port) => {
+      const { isOpenInDocker, blocks } = port.isForwarded
+        ? { isOpenInDocker: true, blocks: [] }
+        : compareHostPort(port, { firewall, link, workload });
+      const use = uses.find(({ ports }) => ports.includes(port.port));
+      return isOpenInDocker ? { service, port, blocks, use } : [];
+    })
+  );
+  const used = reachable.filter(({ use }) => use !== undefined);
+  const isDisallowed = ({ port }: { port: HostPort }) => !allowedPorts.includes(port.port);
+  const unused = reachable.filter(isDisallowed).map(({ port }) => port)
+    .filter(({ protocol, port }) => protocol === "tcp" && !used.some((each) => each.port.port === port));
+  const uses = clients.flatMap(({ name, uses }) => uses.map((use) => ({ ...use, service: name })));
+  const isServed = ({ ports }: Use) => machine.ports.some(({ port }) => ports.includes(port));
+  const isUnclear = ({ service, host, isDeliberate, isExact }: typeof uses[number]) =>
+    isDeliberate && !isExact &&
+    !uses.some((use) => use.service === service && use.host === host && isServed(use));
+  return {
+    disallowed: distinct(used.filter(isDisallowed), ({ service, port }) => `${service} ${port.port}`)
+      .map(({ service, port, use }) => ({ service, port, place: use!.place })),
+    blocks: used.flatMap(({ blocks }) => blocks),
+    unused: distinct(unused, ({ port }) => port).sort((a, b) => a.port - b.port),
+    unclear: unused.length === 0 ? [] : uses.filter(isUnclear),
+    vanishing: distinct(
+      uses.filter((use) => vanishingAddresses.includes(use.host) && (use.isDeliberate || isServed(use))),
+      ({ service, host }) => `${service} ${host}`,
+    ),
+  };
+}
+
+/** Returns the lines of the plan. Those that begin with `!` need consent. */
+export function hostLossLines({ disallowed, blocks, unused, unclear, vanishing }: HostLosses): string[] {
+  const entries = [...new Set(disallowed.map(({ port }) => port.port))].sort((a, b) => a - b).map((port) =>
+    `port:${port}`
+  );
+  const listed = unused.slice(0, MAX_LISTED_PORTS).map(ownedPortText);
+  if (unused.length > listed.length) listed.push(`${unused.length - listed.length} more`);
+  return [
+    ...disallowed.map(({ service, port, place }) =>
+      `! ${service} will no longer reach this machine's port ${ownedPortText(port)}; ${evidenceText(place)}`
+    ),
+    ...entries.length === 0 ? [] : [
+      "  To keep these connections, first open the ports to all workloads of this node:",
+      `    ${allowCommand(...entries)}`,
+    ],
+    ...firewallLines(blocks),
+    ...vanishing.flatMap(({ service, host, place }) => [
+      `! ${service} will no longer reach ${host}, which is an address of one of Docker's networks; ${
+        evidenceText(place)
+      }`,
+      "  To keep the connection, first change that address to this machine's address in the LAN.",
+    ]),
+    ...unclear.map(({ service, host, place }) =>
+      `! ${service} may need one of the following ports, because ${place} names this machine as ${host}`
+    ),
+    ...unused.length === 0 ? [] : [
+      `The services will no longer reach these ports of this machine: ${listed.join(", ")}.`,
+      `  ${
+        unclear.length === 0 ? "No use of them was found. " : ""
+      }To keep one, run: sudo hypercore node allow port:NUMBER`,
+    ],
+  ];
+}
+
+/** Returns lines that name each chain with what it will drop, and the commands that open it. */
+function firewallLines(blocks: readonly Block[]): string[] {
+  return adviceFor(blocks).flatMap(({ blocks, where, rest, commands }) => [
+    `! ${where} will drop the services' connections to this machine's ${
+      [...new Set(blocks.map(portsText))].join(", ")
+    }`,
+    `  To keep these connections, first run this as root${rest && `, and ${rest}`}:`,
+    ...commands.map((command) => `    ${command}`),
+  ]);
+}
+
+function ownedPortText({ port, owner }: HostPort): string {
+  return owner === "" ? `${port}` : `${port} (${owner})`;
+}
+
+function evidenceText(place: string | undefined): string {
+  return place === undefined ? "the service has just connected there" : `see ${place}`;
+}
+
+/** Keeps the first item of each key. */
+function distinct<T>(items: readonly T[], keyOf: (item: T) => unknown): T[] {
+  return Array.from(Map.groupBy(items, keyOf).values(), ([first]) => first);
+}

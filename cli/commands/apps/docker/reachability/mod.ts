@@ -1,0 +1,194 @@
+/**
+ * Compares what can connect in Docker with what will be able to connect after a migration. Changes nothing.
+ * published_ports.ts compares the visitors, and host_ports.ts the connections of the services to this machine, for which mentions.ts finds
+ * signs. externals.ts rejects external networks and volumes with settings that would be lost.
+ */
+
+import { DEFAULT_POOL } from "../../../../../agent/cluster/subnets/core/ranges.ts";
+import { belongsToNode } from "../../../../../agent/spec/system_paths.ts";
+import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { NodeService } from "../../../../../proto/gen/hypercore/v1/node_pb.ts";
+import { reasonOf } from "../../../../../runtime/lib/errors.ts";
+import {
+  adviceFor,
+  clusterPorts,
+  type Firewall,
+  readFirewall,
+} from "../../../../../runtime/network/firewall/mod.ts";
+import { type MachinePorts, readMachinePorts } from "../../../../../runtime/network/probe/machine_ports.ts";
+import { realPath } from "../../../../compose/reaches.ts";
+import { formatLines } from "../../../../output/mod.ts";
+import type { Deployment } from "../../deployment.ts";
+import { rootAccess } from "../../mounts/root.ts";
+import type { Planned } from "../../planned.ts";
+import type { Paragraph } from "../../question.ts";
+import { containersOf } from "../choices.ts";
+import type { DockerContainer, DockerNetwork, DockerState } from "../engine.ts";
+import { isLocalApi } from "../mod.ts";
+import type { MovePlan } from "../plan.ts";
+import { type DockerProject, labelOf, nameOf } from "../project.ts";
+import {
+  type Client,
+  type HostLosses,
+  hostLosses,
+  hostLossLines,
+  type HostPort,
+  type Use,
+} from "./host_ports.ts";
+import { mentionsAt, mentionsIn, settingsOf } from "./mentions.ts";
+import {
+  forwardingsOf,
+  linkOf,
+  type VisitorChanges,
+  visitorChanges,
+  visitorLines,
+} from "./published_ports.ts";
+
+const NO_FIREWALL: Firewall = { chains: [], nftablesConf: "" };
+
+/** The command, and what it has found in Docker. */
+interface Migration extends Deployment {
+  /** The projects that stop. */
+  all: readonly DockerProject[];
+  docker: DockerState;
+  networks: readonly DockerNetwork[];
+}
+
+/** Returns the part of the question, and of the result of `--json`, about the connections that a migration changes. */
+export async function planReachability(
+  plans: readonly Planned[],
+  migration: Migration,
+): Promise<{ paragraph: Paragraph; json: object }> {
+  const containers = migration.all.flatMap(({ containers }) => containers);
+  const isLocal = isLocalApi(migration);
+  const unread: string[] = [];
+  const unknown = <T>(what: string, value: T) => (error: unknown) => {
+    unread.push(`! ${what} could not be compared with Docker: ${reasonOf(error)}`);
+    return value;
+  };
+  const machine = await readMachinePorts(new Set(containers.flatMap(addressesOf)))
+    .catch(
+      unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
+    );
+  const firewall = isLocal ? await readFirewall().catch(unknown("the firewall", NO_FIREWALL)) : NO_FIREWALL;
+  const clients = [];
+  for (const { move } of plans) {
+    for (const service of activeServices(move!).filter(hasOwnNetwork)) {
+      clients.push(await clientOf(service, { move: move!, machine }));
+    }
+  }
+  const losses = hostLosses(clients, {
+    // A workload on another machine is an ordinary client of this one.
+    ports: isLocal ? await remainingPorts(machine, migration) : [],
+    allowedPorts: rootAccess(migration)?.allowedPorts() ?? [],
+    vanishingAddresses: migration.networks
+      .filter((network) => !isLocal || migration.all.some(({ name }) => name === labelOf(network, "project")))
+      .flatMap(({ IPAM }) => IPAM.Config ?? []).flatMap(({ Gateway }) => Gateway ?? []),
+    firewall,
+    workload: DEFAULT_POOL.split("/")[0],
+  });
+  const services = plans.flatMap(({ move }) => activeServices(move!));
+  const visitors = visitorChanges(services, {
+    containers,
+    firewall,
+    interfaces: isLocal ? machine.addresses : [],
+  });
+  const lines = [...unread, ...visitorLines(visitors), ...hostLossLines(losses)];
+  return {
+    paragraph: {
+      text: formatLines(lines),
+      needsConsent: lines.some((line) => line.startsWith("!")),
+      isOnce: true,
+    },
+    json: lines.length > 0 ? { reachability: reachabilityJson(visitors, losses) } : {},
+  };
+}
+
+function reachabilityJson(
+  { closed, opened }: VisitorChanges,
+  { disallowed, blocks, unused, vanishing }: HostLosses,
+) {
+  return {
+    closedToVisitors: closed.map(({ protocol, port, lastPort, need }) => ({
+      protocol,
+      port,
+      lastPort,
+      origin: need,
+    })),
+    openedToVisitors: opened,
+    usedHostPorts: disallowed.map(({ service, port: { port }, place }) => ({ service, port, place })),
+    otherHostPorts: unused.map(({ port }) => port),
+    lostAddresses: vanishing.map(({ service, host, place }) => ({ service, address: host, place })),
+    firewallCommands: adviceFor([...closed, ...blocks]).flatMap(({ commands }) => commands),
+  };
+}
+
+function activeServices({ application }: MovePlan): Service[] {
+  return application.services.filter(({ isDisabled }) => !isDisabled);
+}
+
+/** Reports whether the rules for workloads will stand between a service and this machine. */
+function hasOwnNetwork({ template }: Service): boolean {
+  return !["host", "none"].includes(template!.networkMode) && !template!.internal;
+}
+
+function addressesOf({ NetworkSettings }: DockerContainer): string[] {
+  return Object.values(NetworkSettings?.Networks ?? {}).flatMap(({ IPAddress }) => IPAddress || []);
+}
+
+/** Collects the signs that a service connects to this machine: in its settings, in its files, and in the kernel's connection table. */
+async function clientOf(
+  service: Service,
+  { move, machine }: { move: MovePlan; machine: MachinePorts },
+): Promise<Client> {
+  const { extraHosts, mounts } = service.template!;
+  const containers = containersOf(service, move.project);
+  const addresses = machine.addresses.map(({ address }) => address);
+  const aliases = extraHosts.map((entry) => entry.split("="))
+    .flatMap(([name, address]) => address === "host-gateway" || addresses.includes(address) ? name : []);
+  const hosts = [...addresses, ...aliases];
+  const uses: Use[] = mentionsIn(settingsOf(service), hosts).map((mention) => ({
+    ...mention,
+    isDeliberate: true,
+  }));
+  const paths = [
+    ...containers.flatMap(({ Mounts }) => Mounts).map(({ Source }) => Source),
+    ...mounts.flatMap(({ type, source }) => type === "bind" ? source : []),
+  ].filter((path) => path !== "" && !belongsToNode(path));
+  const volumes = move.copies.filter((copy) => copy.service === service).map(({ source }) =>
+    source.Mountpoint
+  );
+  for (const path of new Set([...paths, ...volumes].map(realPath))) {
+    uses.push(...(await mentionsAt(path, hosts)).map((mention) => ({ ...mention, isDeliberate: false })));
+  }
+  const sources = containers.flatMap(addressesOf);
+  for (const { destination, port } of machine.flows.filter(({ source }) => sources.includes(source))) {
+    uses.push({ host: destination, ports: [port], isExact: true, isDeliberate: true });
+  }
+  const [link] = containers.flatMap((container) => linkOf(container, machine.addresses) ?? []);
+  return { name: `${move.application.name}/${service.name}`, link, uses };
+}
+
+/** Returns the ports of other programs, and of the containers that stay in Docker. Workloads reach published ports without `node allow`. */
+async function remainingPorts(
+  { listeners }: MachinePorts,
+  { all, docker, api, action }: Migration,
+): Promise<HostPort[]> {
+  const { gossipAddress } = await api.client(NodeService).info({}).catch(api.failure(action));
+  const gossip = Number(gossipAddress.split(":").at(-1));
+  const agent = listeners.find(({ port }) => port === gossip)?.program;
+  const isOfNode = ({ port, program }: MachinePorts["listeners"][number]) =>
+    (agent !== undefined && program === agent) ||
+    clusterPorts({ gossip }).some((range) => range.port <= port && port <= range.lastPort);
+  const stopping = all.flatMap(({ containers }) => containers);
+  const forwardings = forwardingsOf(docker.containers);
+  return listeners.filter((listener) => !isOfNode(listener)).flatMap(
+    ({ protocol, port, address, program = "" }) => {
+      const { container } =
+        forwardings.find((each) => each.protocol === protocol && each.hostPort === port) ?? {};
+      if (container === undefined) return { protocol, port, address, owner: program, isForwarded: false };
+      const owner = `Docker's container ${nameOf(container)}`;
+      return stopping.includes(container) ? [] : { protocol, port, address, owner, isForwarded: true };
+    },
+  );
+}

@@ -1,0 +1,110 @@
+/** Decides for which visitors a migration closes or opens the published ports. Without I/O. */
+
+import { hostPortsOf, tcpPort } from "../../../../../agent/spec/ports.ts";
+import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  adviceFor,
+  type Block,
+  comparePublishedPort,
+  type DockerLink,
+  type Firewall,
+  type OpenedPort,
+  type Site,
+} from "../../../../../runtime/network/firewall/mod.ts";
+import type { DockerContainer } from "../engine.ts";
+
+const ORIGINS = { internet: "the internet", lan: "the LAN" };
+
+/** A host port that Docker forwards to a running container. */
+export interface Forwarding {
+  container: DockerContainer;
+  protocol: string;
+  hostPort: number;
+  containerPort: number;
+}
+
+/** What changes for visitors. */
+export interface VisitorChanges {
+  closed: Block[];
+  opened: OpenedPort[];
+}
+
+/** Returns the ports that Docker has published for these containers. */
+export function forwardingsOf(containers: readonly DockerContainer[]): Forwarding[] {
+  return containers.flatMap((container) =>
+    Object.entries(container.NetworkSettings?.Ports ?? {}).flatMap(([key, bindings]) => {
+      const [port, protocol] = key.split("/");
+      return (bindings ?? []).map(({ HostPort }) => (
+        { container, protocol, hostPort: Number(HostPort), containerPort: Number(port) }
+      ));
+    })
+  );
+}
+
+/** Returns the place of a running container in its first network with a gateway on this machine; undefined if it has none. */
+export function linkOf(
+  { NetworkSettings }: DockerContainer,
+  interfaces: Site["interfaces"],
+): DockerLink | undefined {
+  for (const { Gateway, IPAddress } of Object.values(NetworkSettings?.Networks ?? {})) {
+    const bridge = interfaces.find(({ address }) => address === Gateway);
+    if (bridge !== undefined && IPAddress) return { bridge: bridge.name, address: IPAddress };
+  }
+}
+
+/** Compares who reaches the ports of the `containers` that stop with who will reach those of the services. */
+export function visitorChanges(
+  services: readonly Service[],
+  { containers, firewall, interfaces }: {
+    containers: readonly DockerContainer[];
+    firewall: Firewall;
+    interfaces: Site["interfaces"];
+  },
+): VisitorChanges {
+  const forwardings = forwardingsOf(containers);
+  const all = services.flatMap(({ template }) => {
+    const { publish, ports, ownPorts } = template!;
+    // The ports of URLs count only if Docker has served them, as it does for Traefik.
+    const proxied = Object.keys(ports).map(Number)
+      .filter((port) => ownPorts.includes(port) || forwardings.some(({ hostPort }) => hostPort === port));
+    return [...publish.map(hostPortsOf), ...proxied.map((port) => tcpPort(port))];
+  });
+  const changes = all.map(({ protocol, hostPort: port, count, hostAddress }) => {
+    const forwarding = forwardings.find((each) => each.protocol === protocol && each.hostPort === port);
+    const link = forwarding && linkOf(forwarding.container, interfaces);
+    const target = link && { ...link, port: forwarding.containerPort };
+    return comparePublishedPort({ protocol, port, lastPort: port + count - 1, hostAddress, target }, {
+      firewall,
+      interfaces,
+    });
+  });
+  return { closed: changes.flatMap(({ closed }) => closed), opened: changes.flatMap(({ opened }) => opened) };
+}
+
+/** Returns the lines of the plan. Those that begin with `!` need consent. */
+export function visitorLines({ closed, opened }: VisitorChanges): string[] {
+  const sentences = (changes: readonly OpenedPort[], state: string) =>
+    Array.from(Map.groupBy(changes, portsText), ([ports, group]) => {
+      const origins = new Set(group.map(({ origin }) => ORIGINS[origin]));
+      return `! ${ports} will be ${state} to visitors from ${[...origins].join(" and ")}`;
+    });
+  const closedPorts = closed.map((block) => ({ ...block, origin: block.need as OpenedPort["origin"] }));
+  return [
+    ...sentences(closedPorts, "closed"),
+    ...adviceFor(closed).flatMap(({ where, rest, commands }) => [
+      `  Docker's ports bypass ${where}, and those of workloads do not.`,
+      `  To keep them open, first run this as root${rest && `, and ${rest}`}:`,
+      ...commands.map((command) => `    ${command}`),
+    ]),
+    ...sentences(opened, "open"),
+    ...opened.length === 0 ? [] : [
+      "  The firewall drops these visitors only among forwarded packets, such as in DOCKER-USER. Workloads get what its input chain accepts.",
+      '  To keep them out, first drop them in the input chain too, or publish the port only on loopback ("127.0.0.1:8080:80").',
+    ],
+  ];
+}
+
+/** Returns a text such as `TCP port 80`. */
+export function portsText({ protocol, port, lastPort }: Omit<OpenedPort, "origin">): string {
+  return `${protocol.toUpperCase()} ${lastPort > port ? `ports ${port}-${lastPort}` : `port ${port}`}`;
+}

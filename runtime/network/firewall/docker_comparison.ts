@@ -1,0 +1,99 @@
+/** Compares what a firewall lets through for a container of Docker with what it will let through for the workload that replaces it. */
+
+import { INTERFACE_PREFIX } from "../interface_names.ts";
+import { type Block, blocksOfClient, type Firewall } from "./blocks.ts";
+import { fateIn, type Packet } from "./chains.ts";
+import { type Connection, packetsOf, type Ports, type Site } from "./needs.ts";
+import { visitOf, type Visitor, visitorsOf } from "./visitors.ts";
+
+/** The place of a running container in one of Docker's networks. */
+export interface DockerLink {
+  /** Name of the network's interface on the machine. */
+  bridge: string;
+  /** IPv4 address of the container. */
+  address: string;
+}
+
+/** Published ports that the firewall closes to some visitors only as long as Docker forwards them. */
+export interface OpenedPort extends Ports {
+  origin: Visitor["origin"];
+}
+
+/** Ports that are published before and after a migration. */
+interface MigratedPorts extends Ports {
+  /** The address on which they are published; absent for all addresses. */
+  hostAddress?: string;
+  /** Where Docker forwards the first of the ports; absent if no container runs. The ports then count as open in Docker. */
+  target?: DockerLink & { port: number };
+}
+
+/**
+ * Returns the chains that will drop visitors whom Docker serves, and the visitors whom only Docker's path drops. Docker's packets pass
+ * the hook `forward`, with chains such as DOCKER-USER, and those of a workload pass the hook `input`.
+ */
+export function comparePublishedPort(
+  ports: MigratedPorts,
+  { firewall, interfaces }: { firewall: Firewall; interfaces: Site["interfaces"] },
+): { closed: Block[]; opened: OpenedPort[] } {
+  const { protocol, port, lastPort, hostAddress } = ports;
+  const served = interfaces.filter(({ address }) => address === (hostAddress ?? address));
+  const closed: Block[] = [];
+  const opened: OpenedPort[] = [];
+  for (const visitor of visitorsOf(served, firewall.uplinks)) {
+    const blocks = blocksOfClient(visitOf(visitor, ports), firewall);
+    if (!isClosedInDocker(ports, { visitor, firewall })) closed.push(...blocks);
+    else if (blocks.length === 0) opened.push({ protocol, port, lastPort, origin: visitor.origin });
+  }
+  return { closed, opened };
+}
+
+/**
+ * Reports whether a container can connect to a port of a program on the machine, and returns the chains that would drop the same connection
+ * from the IPv4 address `workload`. Without `link`, no container runs, and the port counts as open in Docker.
+ */
+export function compareHostPort(
+  { protocol, port, address }: { protocol: string; port: number; address?: string },
+  { firewall, link, workload }: { firewall: Firewall; link?: DockerLink; workload: string },
+): { isOpenInDocker: boolean; blocks: Block[] } {
+  const blocksFrom = (client: Connection["client"]) =>
+    blocksOfClient(
+      {
+        need: "host",
+        family: "ip",
+        protocol,
+        port,
+        lastPort: port,
+        isPublished: false,
+        client,
+        server: { address },
+      },
+      firewall,
+    );
+  return {
+    isOpenInDocker: link === undefined ||
+      blocksFrom({ via: [link.bridge], address: link.address }).length === 0,
+    blocks: blocksFrom({ via: [`${INTERFACE_PREFIX}v0`], address: workload }),
+  };
+}
+
+function isClosedInDocker(
+  ports: MigratedPorts,
+  { visitor, firewall }: { visitor: Visitor; firewall: Firewall },
+): boolean {
+  const { target, port } = ports;
+  if (target === undefined) return false;
+  const [{ packet: arriving }] = packetsOf(visitOf(visitor, ports));
+  const forwarded: Packet = {
+    ...arriving,
+    oif: [target.bridge],
+    daddr: target.address,
+    dport: target.port,
+    dockerPort: port,
+    isLocal: false,
+  };
+  const packets: Partial<Record<string, Packet>> = { prerouting: arriving, forward: forwarded };
+  return firewall.chains.some((chain) => {
+    const packet = packets[chain.hook];
+    return packet !== undefined && !fateIn(chain, packet).mayPass;
+  });
+}

@@ -1,0 +1,83 @@
+/** Reads which ports of this machine are open, and who has connected to them. Only IPv4 is considered. */
+
+import { type RunCommand, runCommand } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { isLoopback } from "../../lib/hosts.ts";
+import { PROXY_USER } from "../../lib/processes.ts";
+import { conntrack } from "../forwarding.ts";
+import { INTERFACE_PREFIX } from "../interface_names.ts";
+import { MAX_LISTING_BYTES } from "../nft.ts";
+import { type ListeningSocket, parseSocket } from "./listening_sockets.ts";
+
+const TIMEOUT_MS = 30_000;
+/** Matches a line of `conntrack -L`. Captures the protocol, and the source, destination and port of the first packet. */
+const FLOW = /^(tcp|udp) .*?src=(\S+) dst=(\S+) sport=\d+ dport=(\d+) /;
+
+/** An IPv4 address of this machine. `cidr` is the address with the length of its network's prefix. */
+export interface MachineAddress {
+  /** Name of the interface. */
+  name: string;
+  address: string;
+  cidr: string;
+}
+
+/** A connection to this machine that the kernel tracks: an open one, or one that has ended within about two minutes. */
+export interface Flow {
+  protocol: string;
+  source: string;
+  destination: string;
+  port: number;
+}
+
+/** What containers can connect to on this machine. Loopback and the interfaces of workloads are left out. */
+export interface MachinePorts {
+  /** Includes interfaces without a carrier, such as an unused `docker0`, whose addresses still answer. */
+  addresses: MachineAddress[];
+  /** The sockets on these addresses, except those of the node's proxy. Only root gets the programs of other users. */
+  listeners: ListeningSocket[];
+  /** The connections from `sources` to these addresses, each once. Empty unless root asks. */
+  flows: Flow[];
+}
+
+/** `sources` are the IPv4 addresses of the clients whose connections matter. Throws `failed`, or `precondition` without iproute2. */
+export async function readMachinePorts(
+  sources: ReadonlySet<string>,
+  run: RunCommand = runCommand,
+): Promise<MachinePorts> {
+  const listing = await output(run, "ip", "-4", "-o", "address");
+  const addresses = Array.from(
+    listing.matchAll(/^\d+: (\S+) +inet ([\d.]+)(?: peer [\d.]+)?(\/\d+)/gm),
+    ([, name, address, prefix]) => ({ name, address, cidr: address + prefix }),
+  ).filter(({ name, address }) => !isLoopback(address) && !name.startsWith(INTERFACE_PREFIX));
+  const own = new Set(addresses.map(({ address }) => address));
+  const listeners = (await output(run, "ss", "-Hlntuep")).split("\n")
+    .filter((line) => !line.includes(` uid:${PROXY_USER} `) && !line.includes(" v6only:1"))
+    .flatMap(parseSocket).filter(({ address }) => address === undefined || own.has(address));
+  const flows = new Map<string, Flow>();
+  const onFlow = (line: string) => {
+    const [, protocol, source, destination, port] = FLOW.exec(line) ?? [];
+    if (!sources.has(source) || !own.has(destination) || line.includes("[UNREPLIED]")) return;
+    flows.set(`${protocol} ${source} ${destination} ${port}`, {
+      protocol,
+      source,
+      destination,
+      port: Number(port),
+    });
+  };
+  if (sources.size > 0) await conntrack(run, ["-L", "-f", "ipv4"], { onFlow });
+  return { addresses, listeners, flows: [...flows.values()] };
+}
+
+async function output(run: RunCommand, program: string, ...args: string[]): Promise<string> {
+  const { code, stdout, stderr } = await run({
+    program,
+    args,
+    timeoutMs: TIMEOUT_MS,
+    maxOutputBytes: MAX_LISTING_BYTES,
+  });
+  if (code === 0) return stdout;
+  throw new RuntimeError(
+    "failed",
+    `Cannot read this machine's ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
+  );
+}
