@@ -1,6 +1,7 @@
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import type { Block } from "./blocks.ts";
 import { PORT_NEEDS, type Ports, WORKLOAD_NEEDS } from "./needs.ts";
+import { isForVisitors } from "./visitors.ts";
 
 export const NFTABLES_CONF = "/etc/nftables.conf";
 /** Matches the names that need no quotes in nft and in a shell. A block may come from another node, and its commands are run as root. */
@@ -53,12 +54,16 @@ function chainText({ tool, family, table, chain }: Block): string {
 function whatOf(blocks: readonly Block[]): string {
   const needs = Object.entries(WORKLOAD_NEEDS).filter(([name]) => blocks.some(({ need }) => need === name));
   const ports = Object.entries(PORT_NEEDS).flatMap(([name, purpose]) => {
-    const closed = blocks.filter(({ need, opening }) => need === name && opening === "port");
+    const closed = blocks.filter((block) => block.need === name && isAboutPort(block));
     return closed.length === 0 ? [] : `${distinct(closed.map(portsText)).join(", ")} (${purpose})`;
   });
-  const others = blocks.filter(({ need, opening }) => need in PORT_NEEDS && opening !== "port")
+  const others = blocks.filter((block) => block.need in PORT_NEEDS && !isAboutPort(block))
     .map(({ opening }) => opening === "replies" ? "replies between machines" : "the probes of the tunnel");
   return [...needs.map(([, text]) => text), ...ports, ...distinct(others)].join(", ");
+}
+
+function isAboutPort(block: Block): boolean {
+  return block.opening === "port" || isForVisitors(block);
 }
 
 function portsText(block: Block): string {

@@ -1,7 +1,7 @@
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type BaseChain, type Fate, fateIn, type Packet } from "./chains.ts";
 import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
-import { visitOf, visitorsOf } from "./visitors.ts";
+import { forwardedVisitOf, visitOf, visitorsOf } from "./visitors.ts";
 
 /** How sure it is that a chain drops a connection, the least first: perhaps; for some real addresses; for all. */
 export const CERTAINTIES = ["possible", "some", "all"] as const;
@@ -37,10 +37,14 @@ export function blocksOf(firewall: Firewall, site: Site): Block[] {
   const visitors = visitorsOf(site.interfaces, firewall.uplinks);
   const partial = site.ports.filter(({ need }) => need === "published").flatMap((ports) => {
     const closed = general.filter(({ need, certainty, protocol, port }) =>
-      need === "published" && certainty === "all" && protocol === ports.protocol && port === ports.port
+      certainty === "all" &&
+      (need === "forwarding" || need === "published" && protocol === ports.protocol && port === ports.port)
     );
-    return visitors.flatMap((visitor) => blocksOfClient(visitOf(visitor, ports), filters))
-      .filter((block) => !closed.some((each) => chainKey(each) === chainKey(block)));
+    const visits = visitors.map((visitor) => visitOf(visitor, ports));
+    return visits.flatMap((visit) => [
+      ...blocksOfClient(visit, filters),
+      ...blocksOfForwarding(visit, { firewall: filters, workload: { address: site.workload, port: 0 } }),
+    ]).filter((block) => !closed.some((each) => chainKey(each) === chainKey(block)));
   });
   return [...new Map([...general, ...partial].map((block) => [JSON.stringify(block), block])).values()];
 }
@@ -49,6 +53,16 @@ export function blocksOf(firewall: Firewall, site: Site): Block[] {
 export function blocksOfClient(connection: Connection, firewall: Firewall): Block[] {
   return blocksOfConnection(connection, firewall).filter(({ certainty }) => certainty === "all")
     .map((block) => ({ ...block, certainty: "some" }));
+}
+
+/** Returns the chains that surely drop a visit while the node forwards it. Rules for Docker, as in DOCKER-USER, can match it too. */
+export function blocksOfForwarding(
+  visit: Connection,
+  { firewall, workload }: { firewall: Firewall; workload: { address?: string; port: number } },
+): Block[] {
+  const chains = firewall.chains.filter(({ hook }) => hook === "forward");
+  return blocksOfClient(forwardedVisitOf(visit, workload), { ...firewall, chains })
+    .map((block) => ({ ...block, port: visit.port, lastPort: visit.lastPort }));
 }
 
 function blocksOfConnection(connection: Connection, { chains, nftablesConf }: Firewall): Block[] {

@@ -8,6 +8,8 @@ export interface Packet {
   family: "ip" | "ip6";
   protocol: "tcp" | "udp" | "icmp";
   state: "new" | "established";
+  /** Set if it goes from the server to the client. */
+  isReply?: true;
   /** Names of the interfaces by one of which it arrives, and leaves; only the empty name if the hook has none. */
   iif: readonly string[];
   oif: readonly string[];
@@ -19,8 +21,8 @@ export interface Packet {
   isLocal: boolean;
   /** Whether its connection came to a published port, so that it is translated and marked. */
   isPublished: boolean;
-  /** The port to which the client has connected; set only if Docker has translated the destination. */
-  dockerPort?: number;
+  /** The port to which the client has connected; set only if the destination was translated, also by Docker. */
+  originalPort?: number;
 }
 
 /** A rule of nftables or iptables. `unknown` is a verdict of another program, or from a map that was not listed. */
@@ -122,8 +124,8 @@ export function isIn(address: string | undefined, network: string): Truth {
 }
 
 /** Reports whether the destination of a packet's connection was translated (DNAT). */
-export function isTranslated({ isPublished, dockerPort }: Packet): boolean {
-  return isPublished || dockerPort !== undefined;
+export function isTranslated({ isPublished, originalPort }: Packet): boolean {
+  return isPublished || originalPort !== undefined;
 }
 
 /** Returns the names and the number by which rules refer to a packet's protocol. */

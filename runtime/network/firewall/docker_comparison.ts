@@ -1,7 +1,7 @@
 /** Compares what a firewall lets through for a container of Docker with what it will let through for the workload that replaces it. */
 
 import { INTERFACE_PREFIX } from "../interface_names.ts";
-import { type Block, blocksOfClient, type Firewall } from "./blocks.ts";
+import { type Block, blocksOfClient, blocksOfForwarding, type Firewall } from "./blocks.ts";
 import { fateIn, type Packet } from "./chains.ts";
 import { type Connection, packetsOf, type Ports, type Site } from "./needs.ts";
 import { visitOf, type Visitor, visitorsOf } from "./visitors.ts";
@@ -14,7 +14,7 @@ export interface DockerLink {
   address: string;
 }
 
-/** Published ports that the firewall closes to some visitors only as long as Docker forwards them. */
+/** Published ports that the firewall closes to some visitors only by its rules for the packets that Docker forwards. */
 export interface OpenedPort extends Ports {
   origin: Visitor["origin"];
 }
@@ -29,20 +29,31 @@ interface MigratedPorts extends Ports {
 
 /**
  * Returns the chains that will drop visitors whom Docker serves, and the visitors whom only Docker's path drops. Docker's packets pass
- * the hook `forward`, with chains such as DOCKER-USER, and those of a workload pass the hook `input`.
+ * only the hook `forward`, with chains such as DOCKER-USER. Those of a workload pass the hook `input` first. Whether they then pass
+ * DOCKER-USER depends on who has last inserted rules, so a port that only such a chain closes counts as opened. `workload` is an IPv4 address
+ * that a workload could have.
  */
 export function comparePublishedPort(
   ports: MigratedPorts,
-  { firewall, interfaces }: { firewall: Firewall; interfaces: Site["interfaces"] },
+  { firewall, interfaces, workload }: {
+    firewall: Firewall;
+    interfaces: Site["interfaces"];
+    workload: string;
+  },
 ): { closed: Block[]; opened: OpenedPort[] } {
-  const { protocol, port, lastPort, hostAddress } = ports;
+  const { protocol, port, lastPort, hostAddress, target } = ports;
   const served = interfaces.filter(({ address }) => address === (hostAddress ?? address));
   const closed: Block[] = [];
   const opened: OpenedPort[] = [];
   for (const visitor of visitorsOf(served, firewall.uplinks)) {
-    const blocks = blocksOfClient(visitOf(visitor, ports), firewall);
-    if (!isClosedInDocker(ports, { visitor, firewall })) closed.push(...blocks);
-    else if (blocks.length === 0) opened.push({ protocol, port, lastPort, origin: visitor.origin });
+    const visit = visitOf(visitor, ports);
+    const blocks = blocksOfClient(visit, firewall);
+    if (!isClosedInDocker(ports, { visitor, firewall })) {
+      closed.push(
+        ...blocks,
+        ...blocksOfForwarding(visit, { firewall, workload: { address: workload, port: target?.port ?? 0 } }),
+      );
+    } else if (blocks.length === 0) opened.push({ protocol, port, lastPort, origin: visitor.origin });
   }
   return { closed, opened };
 }
@@ -88,7 +99,7 @@ function isClosedInDocker(
     oif: [target.bridge],
     daddr: target.address,
     dport: target.port,
-    dockerPort: port,
+    originalPort: port,
     isLocal: false,
   };
   const packets: Partial<Record<string, Packet>> = { prerouting: arriving, forward: forwarded };

@@ -84,9 +84,9 @@ function compare(packet: Packet, { name, value }: { name: string; value: string 
     case "--dports":
       return isInRange(packet.dport, value);
     case "--ctorigdstport":
-      return isInRange(packet.dockerPort, value);
+      return isInRange(packet.originalPort, value);
     case "--ctdir":
-      return packet.state === "new" ? value === "ORIGINAL" : undefined;
+      return value === (packet.isReply ? "REPLY" : "ORIGINAL");
     case "--tcp-flags": {
       // The first packet has no flag but SYN.
       const [examined, expected] = value.split(" ");

@@ -73,7 +73,7 @@ interface End {
 }
 
 /** A kind of connection that a node needs. `port` is 0 for all ports. */
-export interface Connection extends Ports, Pick<Packet, "family" | "isPublished"> {
+export interface Connection extends Ports, Pick<Packet, "family" | "isPublished" | "originalPort"> {
   need: Need;
   client: End;
   server: End;
@@ -187,13 +187,24 @@ function outwardConnections(site: Site & { host: string }, family: Packet["famil
 
 /** Returns the first packet of a connection and its reply, in each hook that they pass. */
 export function packetsOf(connection: Connection): { hook: string; packet: Packet }[] {
-  const { family, isPublished, client, server } = connection;
+  const { family, isPublished, originalPort, client, server } = connection;
   const protocol = connection.protocol as Packet["protocol"];
-  const passing = (from: End, to: End, fields: Pick<Packet, "state" | "sport" | "dport">) => {
+  const passing = (from: End, to: End, fields: Pick<Packet, "state" | "isReply" | "sport" | "dport">) => {
     const [iif, oif] = [from.via ?? [""], to.via ?? [""]];
     const isLocal = to.via === undefined;
     const [saddr, daddr] = [from.address, to.address];
-    const packet = { family, protocol, isPublished, isLocal, iif, oif, saddr, daddr, ...fields };
+    const packet = {
+      family,
+      protocol,
+      isPublished,
+      originalPort,
+      isLocal,
+      iif,
+      oif,
+      saddr,
+      daddr,
+      ...fields,
+    };
     if (from.via === undefined) return [{ hook: "output", packet }, { hook: "postrouting", packet }];
     const hooks = isLocal ? ["input"] : ["forward", "postrouting"];
     return [
@@ -205,9 +216,16 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
     ...passing(client, server, { state: "new", sport: CLIENT_PORT, dport: port || undefined }),
     ...passing(server, { ...client, via: client.replyVia ?? client.via }, {
       state: "established",
+      isReply: true,
       sport: port || undefined,
       dport: CLIENT_PORT,
     }),
+    // Only the first packet of a connection to a published port passes the loop.
+    ...client.replyVia === undefined ? [] : passing({ ...client, via: client.replyVia }, server, {
+      state: "established",
+      sport: CLIENT_PORT,
+      dport: port || undefined,
+    }).filter(({ hook }) => hook === "forward"),
   ]);
 }
 

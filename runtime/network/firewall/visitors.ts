@@ -2,6 +2,7 @@
 
 import { isIPv4 } from "node:net";
 import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
+import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "../interface_names.ts";
 import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
 import { isIn } from "./chains.ts";
 import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
@@ -53,6 +54,22 @@ export function visitOf(
     isPublished: false,
     client: { via: [via], address },
     server: { address: destination },
+  };
+}
+
+/** Returns the same connection while the node forwards it to a workload. `port` is that of the workload; 0 if it is unknown. */
+export function forwardedVisitOf(
+  visit: Connection,
+  workload: { address?: string; port: number },
+): Connection {
+  return {
+    ...visit,
+    port: workload.port,
+    lastPort: workload.port,
+    originalPort: visit.port,
+    isPublished: true,
+    client: { ...visit.client, via: [`${PORT_LOOP_PREFIX}0b`], replyVia: visit.client.via },
+    server: { via: [`${INTERFACE_PREFIX}v0`], address: workload.address },
   };
 }
 

@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { PortProber } from "../probe/port_prober.ts";
+import { PUBLISHED_BIT } from "../tables.ts";
 import { adviceFor, blocksOf, comparePublishedPort, readFirewall, type Site } from "./mod.ts";
+import { parseIptables } from "./iptables_listing.ts";
+import { isForVisitors } from "./visitors.ts";
 
 const PORT = { protocol: "tcp", port: 8080, lastPort: 8080 };
 const SITE: Site = {
@@ -89,9 +92,10 @@ Deno.test("the visitors whom a firewall drops are named, and the commands admit 
   }
 });
 
-/** The rules with which Docker publishes port 80 of a container as 8080. */
+/** The rules with which Docker publishes port 80 of a container as 8080, and the agent's rule for its own published ports. */
 const DOCKER = `iptables-nft -t nat -A PREROUTING -p tcp --dport 8080 -j DNAT --to-destination 172.18.0.2:80
   iptables-nft -N DOCKER-USER; iptables-nft -P FORWARD DROP; iptables-nft -A FORWARD -j DOCKER-USER
+  iptables-nft -A FORWARD -m connmark --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT} -j ACCEPT
   iptables-nft -A FORWARD -i br-1 -j ACCEPT; iptables-nft -A FORWARD -d 172.18.0.2 -o br-1 -p tcp --dport 80 -j ACCEPT`;
 const FROM_INTERNET = "iptables-nft -A DOCKER-USER -i eth0 ! -s 192.168.0.0/16 -p tcp";
 
@@ -138,7 +142,11 @@ Deno.test("the comparison with Docker names the visitors whom the kernel treats 
       await sh(node, `nft flush ruleset; ${DOCKER}; ${script}`);
       assert.deepEqual(await dropped(before), before);
       const firewall = await readFirewall({ run: node.runCommand });
-      const { closed, opened } = comparePublishedPort({ ...PORT, target }, { ...SITE, firewall });
+      const { closed, opened } = comparePublishedPort({ ...PORT, target }, {
+        ...SITE,
+        firewall,
+        workload: "10.48.0.2",
+      });
       await sh(node, "iptables-nft -t nat -F");
       assert.deepEqual(await dropped(after), after);
       assert.deepEqual(closed.map(({ need }) => need), after.filter((origin) => !before.includes(origin)));
@@ -148,4 +156,26 @@ Deno.test("the comparison with Docker names the visitors whom the kernel treats 
       );
     });
   }
+});
+
+Deno.test("rules for Docker that drop forwarded visitors are named for workloads too", () => {
+  const blocksWith = (rule: string) => {
+    const listing = `*filter\n:FORWARD ACCEPT [0:0]\n-A FORWARD ${rule} -j DROP\nCOMMIT\n`;
+    const chains = parseIptables(listing, { tool: "iptables-nft", family: "ip" });
+    return adviceFor(
+      blocksOf({ chains, nftablesConf: "", uplinks: ["eth0"] }, { ...SITE, workload: "10.48.0.2" }).filter(
+        isForVisitors,
+      ),
+    ).map(({ what }) => what);
+  };
+  const named = ["TCP port 8080 (published, for visitors from the internet)"];
+  assert.deepEqual(
+    blocksWith("! -s 192.168.0.0/16 -d 10.0.0.0/8 -p tcp -m tcp --tcp-flags FIN,SYN,RST,ACK SYN"),
+    named,
+  );
+  assert.deepEqual(
+    blocksWith("! -s 192.168.0.0/16 -i eth0 -m conntrack --ctorigdstport 8080 --ctdir ORIGINAL"),
+    named,
+  );
+  assert.deepEqual(blocksWith("! -s 192.168.0.0/16 -d 172.16.0.0/12"), []);
 });

@@ -44,6 +44,8 @@ import {
   visitorLines,
 } from "./published_ports.ts";
 
+/** Stands for the addresses of workloads when the firewall's rules are evaluated. */
+const WORKLOAD_ADDRESS = DEFAULT_POOL.split("/")[0];
 const NO_FIREWALL: Firewall = { chains: [], nftablesConf: "" };
 
 /** The command, and what it has found in Docker. */
@@ -85,12 +87,13 @@ export async function planReachability(
       .filter((network) => !isLocal || migration.all.some(({ name }) => name === labelOf(network, "project")))
       .flatMap(({ IPAM }) => IPAM.Config ?? []).flatMap(({ Gateway }) => Gateway ?? []),
     firewall,
-    workload: DEFAULT_POOL.split("/")[0],
+    workload: WORKLOAD_ADDRESS,
   });
   const services = plans.flatMap(({ move }) => activeServices(move!));
   const visitors = visitorChanges(services, {
     containers,
     firewall,
+    workload: WORKLOAD_ADDRESS,
     interfaces: isLocal ? machine.addresses : [],
   });
   const lines = [...unread, ...visitorLines(visitors), ...hostLossLines(losses)];

@@ -52,10 +52,11 @@ export function linkOf(
   }
 }
 
-/** Compares who reaches the ports of the `containers` that stop with who will reach those of the services. */
+/** Compares who reaches the ports of the `containers` that stop with who will reach those of the services. `workload` is an IPv4 address that a workload could have. */
 export function visitorChanges(
   services: readonly Service[],
-  { containers, firewall, interfaces }: {
+  { containers, ...machine }: {
+    workload: string;
     containers: readonly DockerContainer[];
     firewall: Firewall;
     interfaces: Site["interfaces"];
@@ -71,12 +72,9 @@ export function visitorChanges(
   });
   const changes = all.map(({ protocol, hostPort: port, count, hostAddress }) => {
     const forwarding = forwardings.find((each) => each.protocol === protocol && each.hostPort === port);
-    const link = forwarding && linkOf(forwarding.container, interfaces);
+    const link = forwarding && linkOf(forwarding.container, machine.interfaces);
     const target = link && { ...link, port: forwarding.containerPort };
-    return comparePublishedPort({ protocol, port, lastPort: port + count - 1, hostAddress, target }, {
-      firewall,
-      interfaces,
-    });
+    return comparePublishedPort({ protocol, port, lastPort: port + count - 1, hostAddress, target }, machine);
   });
   return { closed: changes.flatMap(({ closed }) => closed), opened: changes.flatMap(({ opened }) => opened) };
 }
@@ -86,19 +84,19 @@ export function visitorLines({ closed, opened }: VisitorChanges): string[] {
   const sentences = (changes: readonly OpenedPort[], state: string) =>
     Array.from(Map.groupBy(changes, portsText), ([ports, group]) => {
       const origins = new Set(group.map(({ origin }) => ORIGINS[origin]));
-      return `! ${ports} will be ${state} to visitors from ${[...origins].join(" and ")}`;
+      return `! ${ports} ${state} to visitors from ${[...origins].join(" and ")}`;
     });
   const closedPorts = closed.map((block) => ({ ...block, origin: block.need as OpenedPort["origin"] }));
   return [
-    ...sentences(closedPorts, "closed"),
+    ...sentences(closedPorts, "will be closed"),
     ...adviceFor(closed).flatMap(({ where, rest, commands }) => [
-      `  Docker's ports bypass ${where}, and those of workloads do not.`,
+      `  Workloads are subject to ${where}, which does not stop Docker's visitors.`,
       `  To keep them open, first run this as root${rest && `, and ${rest}`}:`,
       ...commands.map((command) => `    ${command}`),
     ]),
-    ...sentences(opened, "open"),
+    ...sentences(opened, "may become open"),
     ...opened.length === 0 ? [] : [
-      "  The firewall drops these visitors only among forwarded packets, such as in DOCKER-USER. Workloads get what its input chain accepts.",
+      "  The firewall drops these visitors only among forwarded packets, such as in DOCKER-USER. Such rules do not reliably apply to workloads.",
       '  To keep them out, first drop them in the input chain too, or publish the port only on loopback ("127.0.0.1:8080:80").',
     ],
   ];
