@@ -1,8 +1,7 @@
 /** Finds the places in which a service's settings and files name this machine. Proxies often keep their upstreams in a volume. */
 
-import { constants } from "node:fs";
-import { open } from "node:fs/promises";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { openPath } from "../../../../compose/project_path.ts";
 
 /** Maximum number of files and directories that are opened for one mount. Those nearest to its root come first. */
 export const MAX_SEARCHED_ENTRIES = 1_000;
@@ -64,44 +63,42 @@ export function mentionsIn(settings: readonly Setting[], hosts: readonly string[
   ));
 }
 
-/** Returns the mentions of `hosts` in a file, or in the small files of a directory. Skips symbolic links, and what cannot be read. */
+/** Returns the mentions of `hosts` in a file, or in the small files of a directory. `root` is a real path. Skips symbolic links, and what cannot be read. */
 export async function mentionsAt(root: string, hosts: readonly string[]): Promise<Mention[]> {
   const mentions: Mention[] = [];
   const paths = [root];
   let searchedBytes = 0;
   for (const path of paths) {
     if (searchedBytes >= MAX_SEARCHED_BYTES) break;
-    const { text = "", entries = [] } = await contentOf(path, MAX_SEARCHED_ENTRIES - paths.length).catch(
+    const { text = "", names = [] } = await contentOf(path, MAX_SEARCHED_ENTRIES - paths.length).catch(
       (): Content => ({}),
     );
-    paths.push(...entries);
+    paths.push(...names.map((name) => `${path}/${name}`));
     searchedBytes += text.length;
     mentions.push(...mentionsIn([{ place: path, text }], hosts));
   }
   return mentions;
 }
 
-/** The text of a small file, or the paths in a directory. */
+/** The text of a small file, or the names in a directory. */
 interface Content {
   text?: string;
-  entries?: string[];
+  names?: string[];
 }
 
 async function contentOf(path: string, maxEntries: number): Promise<Content> {
-  const { isDirectory, isFile, size } = await Deno.lstat(path);
-  if (isDirectory) return { entries: await entriesOf(path, maxEntries) };
+  using opened = openPath({ realPath: path });
+  const { isDirectory, isFile, size } = opened.stat;
+  if (isDirectory) return { names: await namesIn(opened.path, maxEntries) };
   if (!isFile || size > MAX_SEARCHED_FILE_BYTES) return {};
-  // A running container can replace the file by a link or a named pipe.
-  await using file = await open(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
-  const { buffer, bytesRead } = await file.read(new Uint8Array(size), 0, size, 0);
-  return { text: new TextDecoder("latin1").decode(buffer.subarray(0, bytesRead)) };
+  return { text: new TextDecoder("latin1").decode(opened.read(MAX_SEARCHED_FILE_BYTES)) };
 }
 
-async function entriesOf(directory: string, maxEntries: number): Promise<string[]> {
-  const paths: string[] = [];
+async function namesIn(directory: string, maxEntries: number): Promise<string[]> {
+  const names: string[] = [];
   for await (const { name } of Deno.readDir(directory)) {
-    if (paths.length >= Math.min(maxEntries, MAX_ENTRIES_PER_DIRECTORY)) break;
-    if (!SKIPPED.includes(name)) paths.push(`${directory}/${name}`);
+    if (names.length >= Math.min(maxEntries, MAX_ENTRIES_PER_DIRECTORY)) break;
+    if (!SKIPPED.includes(name)) names.push(name);
   }
-  return paths;
+  return names;
 }

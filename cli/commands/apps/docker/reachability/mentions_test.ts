@@ -15,7 +15,7 @@ function portsIn(...texts: string[]): number[][] {
 }
 
 async function temporaryDirectory() {
-  const path = await Deno.makeTempDir();
+  const path = await Deno.realPath(await Deno.makeTempDir());
   return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
 }
 

@@ -4,11 +4,13 @@
  * signs. externals.ts rejects external networks and volumes with settings that would be lost.
  */
 
-import { DEFAULT_POOL } from "../../../../../agent/cluster/subnets/core/ranges.ts";
+import { DEFAULT_SUBNET } from "../../../../../agent/cluster/subnets/core/ranges.ts";
+import { subnetsInUse } from "../../../../../agent/cluster/subnets/own_subnet.ts";
 import { belongsToNode } from "../../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { NodeService } from "../../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { reasonOf } from "../../../../../runtime/lib/errors.ts";
+import { ipv4Number, ipv4Text } from "../../../../../runtime/lib/ipv4.ts";
 import {
   adviceFor,
   clusterPorts,
@@ -44,8 +46,8 @@ import {
   visitorLines,
 } from "./published_ports.ts";
 
-/** Stands for the addresses of workloads when the firewall's rules are evaluated. */
-const WORKLOAD_ADDRESS = DEFAULT_POOL.split("/")[0];
+/** Position of the first address of a workload in its subnet, after the network's own and the gateway. */
+const FIRST_WORKLOAD = 2;
 const NO_FIREWALL: Firewall = { chains: [], nftablesConf: "" };
 
 /** The command, and what it has found in Docker. */
@@ -73,6 +75,11 @@ export async function planReachability(
       unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
     );
   const firewall = isLocal ? await readFirewall().catch(unknown("the firewall", NO_FIREWALL)) : NO_FIREWALL;
+  // Whoever cannot read the data directory cannot read the firewall either.
+  const { subnet } = await subnetsInUse({ dataDir: migration.options.dataDir }).catch(() => ({
+    subnet: DEFAULT_SUBNET,
+  }));
+  const workload = ipv4Text(ipv4Number(subnet.split("/")[0]) + FIRST_WORKLOAD);
   const clients = [];
   for (const { move } of plans) {
     for (const service of activeServices(move!).filter(hasOwnNetwork)) {
@@ -87,13 +94,13 @@ export async function planReachability(
       .filter((network) => !isLocal || migration.all.some(({ name }) => name === labelOf(network, "project")))
       .flatMap(({ IPAM }) => IPAM.Config ?? []).flatMap(({ Gateway }) => Gateway ?? []),
     firewall,
-    workload: WORKLOAD_ADDRESS,
+    workload,
   });
   const services = plans.flatMap(({ move }) => activeServices(move!));
   const visitors = visitorChanges(services, {
     containers,
     firewall,
-    workload: WORKLOAD_ADDRESS,
+    workload,
     interfaces: isLocal ? machine.addresses : [],
   });
   const lines = [...unread, ...visitorLines(visitors), ...hostLossLines(losses)];
