@@ -107,6 +107,14 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Returns the level of a running container's own file system; undefined without {@linkcode ContainerSpec.diskBytes}. Cheap. */
   ownDiskLevel(id: string): Promise<DiskLevel | undefined>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
+  /**
+   * Gives bind mounts other sources and volumes other subpaths from the next start on, and merges `labels` in the same write. Each of
+   * `mounts` replaces the mount with its target, and must differ from that in nothing else. Throws `not-found`.
+   */
+  changeSources(
+    id: string,
+    change: { mounts: readonly ContainerMount[]; labels: Record<string, string> },
+  ): Promise<void>;
   /** Reports whether two containers run in different network namespaces. False if one has ended. */
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */

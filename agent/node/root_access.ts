@@ -24,10 +24,11 @@ import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
+import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
 import { CoverMounts } from "../../runtime/covers/mod.ts";
 
 export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
-export type { Cover, Destination };
+export type { Cover, DeclaredPath, Destination };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
@@ -135,6 +136,11 @@ export class RootAccess {
     const entries = paths.filter((path) => provided.some((each) => isWithin(path, each)))
       .map((path) => ({ path, fileId: fileIdOf(path), hasUnknownWriters: false }));
     await new WriteHistory(this.dataDir).add(entries);
+  }
+
+  /** The paths that the application's Compose files name for its mounts on this node. */
+  get declaredPaths(): DeclaredPaths {
+    return new DeclaredPaths(this.dataDir, this.application);
   }
 
   /** Returns the application's covered folders on this node, also those that wait for a deployment. */

@@ -70,14 +70,18 @@ export function pinImage(
 
 /** Returns the labels of a new container: its spawn request, its state, its application and the owner of its log. */
 export function encodeLabels(record: WorkloadRecord): Record<string, string> {
-  const payload = toJsonString(VmSpawnRequestSchema, record.request, { useProtoFieldName: true });
   const application = owningApplication(record.request);
   return {
     ...encodeState(record),
     ...logOwnerLabels(record.request),
     ...application && { [APPLICATION_LABEL]: application },
-    [PAYLOAD_LABEL]: payload,
+    ...requestLabels(record.request),
   };
+}
+
+/** Returns the label with a workload's spawn request. */
+export function requestLabels(request: VmSpawnRequest): Record<string, string> {
+  return { [PAYLOAD_LABEL]: toJsonString(VmSpawnRequestSchema, request, { useProtoFieldName: true }) };
 }
 
 /** Returns the label that says whose log a workload writes; none if it has no name. */

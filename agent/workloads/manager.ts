@@ -29,6 +29,7 @@ import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { changeSources } from "./source_changes.ts";
 import type { StartFailures } from "./start_failures.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
@@ -183,6 +184,11 @@ export class WorkloadManager implements AsyncDisposable {
       await engine.setLabels(workload.id, backupLabels(policy));
       workload.changeBackups(policy, plan);
     });
+  }
+
+  /** See {@linkcode changeSources}. */
+  changeSources(workload: Workload, options: Parameters<typeof changeSources>[2]): Promise<void> {
+    return changeSources(this.#context, workload, options);
   }
 
   /** Stops the processes that have one of these volumes; see {@linkcode suspendUsers}. `reason` is for the operator. */

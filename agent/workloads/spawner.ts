@@ -159,7 +159,7 @@ async function admit(
 }
 
 /** Throws `precondition` if this node cannot provide a workload's mounts. */
-async function checkMounts(
+export async function checkMounts(
   { options: { engine, volumes } }: WorkloadContext,
   spec: WorkloadSpec,
 ): Promise<void> {

@@ -1,4 +1,9 @@
-import type { BackupPolicy, Stall, WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type {
+  BackupPolicy,
+  Stall,
+  VmSpawnRequest,
+  WorkloadProof,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
@@ -231,6 +236,14 @@ export class Workload {
     this.spec = { ...this.spec, backup: plan };
     this.record = { ...this.record, request: { ...this.record.request, backup: policy } };
     if (plan === undefined) this.backup = undefined;
+    this.version++;
+    this.#changed(this);
+  }
+
+  /** Replaces the request by one whose mounts have other sources. `mounts` are those of that request. */
+  changeSources(request: VmSpawnRequest, mounts: WorkloadSpec["mounts"]): void {
+    this.spec = { ...this.spec, mounts };
+    this.record = { ...this.record, request };
     this.version++;
     this.#changed(this);
   }

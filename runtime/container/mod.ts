@@ -68,7 +68,7 @@ import {
   updateLabels,
 } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
-import { replacedMounts } from "./replaced_mounts.ts";
+import { changeSources, replacedMounts } from "./mount_sources.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
 import { runTrial } from "./trial.ts";
@@ -330,6 +330,15 @@ export class ContainerdEngine implements ContainerEngine {
         const { container } = await this.#find("label", id);
         await updateLabels(this.#context, id, { labels, container, signal });
         if (LOG_OWNER_LABEL in labels) await this.#context.io.nameLog(id, labels);
+      },
+    });
+  }
+
+  changeSources(id: string, change: Parameters<ContainerEngine["changeSources"]>[1]): Promise<void> {
+    return this.#change("change the mounts of", id, {
+      work: async (signal) => {
+        const found = await this.#find("change the mounts of", id);
+        await changeSources(this.#context, { ...found, ...change, signal });
       },
     });
   }

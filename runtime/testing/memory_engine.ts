@@ -312,6 +312,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     else info.networkRules = rules;
   }
 
+  changeSources(id: string, { labels }: { labels: Record<string, string> }): Promise<void> {
+    return this.setLabels(id, labels);
+  }
+
   async setLabels(id: string, labels: Record<string, string>): Promise<void> {
     await this.#begin("setLabels", id);
     Object.assign(this.#entry("label", id).info.labels, labels);

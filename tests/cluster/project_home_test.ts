@@ -366,6 +366,47 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("up -d --yes", { ...blog, answer: "y" });
   });
 
+  await step("restart follows a workload's link only within what that workload can write", async () => {
+    write("tls", { volumes: ["./certs:/certs", "./certs/live.pem:/live.pem:ro"] });
+    const tls = { folder: "tls" };
+    const link = (target: string) => {
+      Deno.writeTextFileSync(`${dir}/tls/certs/${target}`, "marker");
+      Deno.symlinkSync(target, `${dir}/tls/certs/new.pem`);
+      Deno.renameSync(`${dir}/tls/certs/new.pem`, `${dir}/tls/certs/live.pem`);
+    };
+    const mounted = () =>
+      node.running.cluster.core.replicas("tls").map(({ workload }) =>
+        workload.sourceRequest!.mounts[1].source.replace(dir, "~")
+      ).join();
+    Deno.mkdirSync(`${dir}/tls/certs`, { recursive: true });
+    link("1.pem");
+    await cli("up -d", tls);
+    link("2.pem");
+    await cli("restart", { ...tls, ...admin });
+    assert.equal(mounted(), "~/tls/certs/1.pem");
+    const changes = [{ service: "web", mount: { type: "bind" }, path: "~/marker" }];
+    assert.match(
+      await call("AppService/ChangeSources", { ...admin, application: "tls", changes }),
+      /only root/,
+    );
+    await cli("restart", tls);
+    assert.equal(mounted(), "~/tls/certs/2.pem");
+    // Tokens get the new target, because it is now that of root's deployment.
+    await cli("restart", { ...tls, ...admin });
+    for (const target of ["../.env.marker", "../../marker"]) {
+      link(target);
+      await refused("restart --yes", /a workload could have written ~\/tls\/certs\/live.pem.* --grant/, tls);
+    }
+    assert.equal(mounted(), "~/tls/certs/2.pem");
+    assert.doesNotMatch(Deno.readTextFileSync(`${node.dataDir}/allowed`), /marker/);
+    await cli("restart", { ...tls, answer: "y" });
+    assert.equal(mounted(), "~/marker");
+    link("3.pem");
+    Deno.removeSync(`${dir}/tls/certs/3.pem`);
+    await refused("restart", /now leads to ~\/tls\/certs\/3.pem. That does not exist/, tls);
+    await cli("down", tls);
+  });
+
   await step("only an administrator handles the volume of a covered folder", async () => {
     const name = "wiki.srv.wiki--node";
     const here = { folder: "blog" };

@@ -198,6 +198,51 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await until("it is back", () => placed("news").join() === "n1 ~/mail/app.conf");
   });
 
+  await step("after restart has followed a link, a rollback and other nodes get its target too", async () => {
+    const renew = (name: string) => {
+      Deno.writeTextFileSync(`${dir}/${name}.pem`, name);
+      Deno.symlinkSync(`${name}.pem`, `${dir}/new.pem`);
+      Deno.renameSync(`${dir}/new.pem`, `${dir}/live.pem`);
+    };
+    const web = { volumes: ["../live.pem:/live.pem:ro"] };
+    renew("first");
+    for (const version of ["1", "2"]) {
+      project("certs", {
+        web: { ...web, environment: { version } },
+        pool: { ...web, deploy: { replicas: 2 } },
+      });
+      await cli("up --yes");
+    }
+    renew("second");
+    assert.match(await cli("restart --yes"), /^warning: pool keeps its copy of the former ~\/live.pem;/m);
+    assert.match(await cli("up --dry-run"), /^= web +keep$/m);
+    await cli("rollback certs");
+    await until("it is rolled back", () => placed("certs-web").join() === "n1 ~/second.pem");
+
+    // Release 0.4.0 has stored no paths on the node, and root's consent in the same form.
+    Deno.removeSync(`${home.dataDir}/declared-paths/certs.json`);
+    const state = `${dir}/state/hypercore/consent`;
+    const allowed = [JSON.stringify([`folder ${dir}/live.pem:ro`, `${dir}/second.pem`])];
+    Deno.mkdirSync(state, { recursive: true });
+    Deno.writeTextFileSync(`${state}/certs.0.json`, "");
+    root.files![`${state}/certs.0.json`] = JSON.stringify({ folder: root.cwd, allowed });
+    renew("third");
+    await cli("restart web --yes", { more: { XDG_STATE_HOME: `${dir}/state` } });
+    assert.deepEqual(placed("certs-web"), ["n1 ~/third.pem"]);
+
+    const { engine } = nodes[1];
+    const create = engine.create.bind(engine);
+    let copy = "";
+    engine.create = (container, options) => {
+      copy = JSON.stringify(container.files!.map(({ data }) => new TextDecoder().decode(data)));
+      return create(container, options);
+    };
+    await cli("move web --to n2 --min-uptime 0s");
+    assert.equal(copy, '["third"]');
+    engine.create = create;
+    await cli("down");
+  });
+
   await step("host-gateway keeps a service at home, until a constraint chooses its nodes", async () => {
     const web = { extra_hosts: ["host:host-gateway"], restart: "always" };
     project("tied", { web });

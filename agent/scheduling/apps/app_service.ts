@@ -20,6 +20,7 @@ import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
+import { changeSources, type SourceChangesOptions } from "./home/source_changes.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { AppInventory } from "./inventory/mod.ts";
@@ -67,6 +68,7 @@ export interface AppServiceOptions {
   rollouts: RolloutSources;
   suspensions: Suspensions;
   restarts: Restarts;
+  sources: SourceChangesOptions;
   jobs: ServiceJobs;
   originCopies: OriginCopies;
   copies: FirstCopiesOptions;
@@ -207,6 +209,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     restart({ application, service, furtherServices, graceMs }, context) {
       const services = [service, ...furtherServices].filter((name) => name !== "");
       return options.restarts.restart(application, { ...optionsOf(context), services, graceMs });
+    },
+    async changeSources(request, context) {
+      await changeSources(request, { ...options.sources, ...optionsOf(context) });
+      return {};
     },
     stop: ({ application, services, graceMs }, context) =>
       suspensions.stop(application, { ...optionsOf(context), services, graceMs }),

@@ -417,13 +417,19 @@ export class AppStore
   async replaceProject(name: string, key: string, project: Content): Promise<void> {
     await this.addContents(name, [project]);
     const revision = this.revision(name, key)!;
-    const value = toBinary(AppRevisionSchema, {
-      ...revision,
-      project: `${CONTENT}${name}/${project.digest}`,
+    await this.replaceRevision(name, {
+      key,
+      value: { ...revision, project: `${CONTENT}${name}/${project.digest}` },
     });
-    await this.#records.put(`${REVISION}${name}/${key}`, value, { isSecret: true });
     const isUsed = this.summaries(name).some(({ contents }) => contents.includes(revision.project));
     if (revision.project !== "" && !isUsed) await this.#records.remove(revision.project);
+  }
+
+  /** Overwrites a revision that is not rolling out. Callers hold the application's lock. */
+  async replaceRevision(name: string, { key, value }: StoredRevision): Promise<void> {
+    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), {
+      isSecret: true,
+    });
   }
 
   /** Stores the file contents that a new revision refers to, then the revision. */

@@ -331,6 +331,7 @@ export function openApps(options: AppsOptions): Apps {
     dataImages,
     suspensions,
     restarts: new Restarts({ ...rollouts, changes, suspensions, dataImages, locks, appLocks, volumeRecords }),
+    sources: { nodeId, store, locks: appLocks, garbage, core, manager },
     originCopies: new OriginCopies({
       nodeId,
       store,
@@ -413,6 +414,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       reservePaths: changes("admin", "application"),
+      changeSources: changes("admin", "application"),
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
       listServiceImages: { role: "admin" },
       listBuilds: { role: "operate", scope: "request" },

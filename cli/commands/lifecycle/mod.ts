@@ -35,6 +35,10 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
     .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
   targetCommand(program, "restart").description("restart in place, one replica at a time")
     .addOption(graceOption())
+    .addOption(
+      onlyFlag(new Option("-y, --yes", "allow the new targets of mounted symbolic links without asking")),
+    )
+    .addOption(grantOption())
     .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))

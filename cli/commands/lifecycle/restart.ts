@@ -2,13 +2,34 @@ import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Io } from "../../io.ts";
+import type { ConsentOptions } from "../../options/mod.ts";
+import { isRootOnNode } from "../apps/mounts/root.ts";
 import { stopTimeoutMs } from "./stop.ts";
-import { findTargets, perform, type TargetOptions } from "./targets.ts";
+import { findTargets, perform, type Selection, type TargetOptions, type Targets } from "./targets.ts";
 
-/** Runs `hypercore restart`. Containers keep their files and images; the replicas of an application take turns. */
-export async function restart(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+/**
+ * Runs `hypercore restart`. Containers keep their files and images; the replicas of an application take turns. For root on a node, the
+ * mounts of services follow their symbolic links again.
+ */
+export async function restart(
+  given: readonly string[],
+  options: TargetOptions & ConsentOptions,
+  io: Io,
+): Promise<number> {
   const targets = await findTargets(given, { verb: "restart", options, io });
   const { api } = targets;
+  if (isRootOnNode({ options, io })) {
+    const { relinkMounts } = await import("./relink.ts");
+    for (const selection of [...targets.selections, ...await servicesOfReplicas(targets)]) {
+      await relinkMounts({
+        ...selection,
+        options,
+        action: `Cannot restart "${selection.application}"`,
+        api,
+        io,
+      });
+    }
+  }
   const timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
   return await perform(targets, {
     onServices: ({ application, services: [service, ...furtherServices] }, call) =>
@@ -17,6 +38,19 @@ export async function restart(given: readonly string[], options: TargetOptions, 
       await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs });
     },
   });
+}
+
+/** Returns the service of each replica that was named by itself. */
+async function servicesOfReplicas({ ids, api }: Targets): Promise<Selection[]> {
+  const selections: Selection[] = [];
+  for (const id of ids) {
+    const inspected = await api.client(WorkloadService).inspect({ id }).catch(() => undefined); // its restart reports that
+    const replica = inspected?.workload?.sourceRequest?.replica;
+    if (replica !== undefined) {
+      selections.push({ application: replica.application, services: [replica.service] });
+    }
+  }
+  return selections;
 }
 
 /** Runs `hypercore start`. Leaves alone what runs, and runs completed services again. */

@@ -63,7 +63,7 @@ export async function sourceSteps(
       assert.equal(await read("/disk/row", "/site.conf"), "diskthree");
     }
     assert.match(await check(), /at \/disk, whose file system \(site-disk\) was unmounted/);
-    for (const args of [["up", "--yes", "--force-recreate"]]) {
+    for (const args of [["up", "--yes", "--force-recreate"], ["restart"]]) {
       const { code, err } = await cli(...args);
       assert.equal(code, 1, err);
       assert.match(err, /was unmounted\. Mount that file system again\. .* "hypercore stop site\/web"/);
@@ -73,5 +73,40 @@ export async function sourceSteps(
     await ok("up");
     assert.equal(await read("/disk/row"), "beneath");
   });
+
+  await t.step(
+    "root's restart follows a link that only root can change, and keeps the container",
+    async () => {
+      const certificates = `${agent.dir}/certificates`;
+      const renew = async (number: number) => {
+        await Deno.writeTextFile(`${certificates}/archive/${number}.pem`, `certificate ${number} `);
+        await Deno.symlink(`../archive/${number}.pem`, `${certificates}/live/new.pem`);
+        await Deno.rename(`${certificates}/live/new.pem`, `${certificates}/live/site.pem`);
+      };
+      for (const name of ["archive", "live"]) {
+        await Deno.mkdir(`${certificates}/${name}`, {
+          recursive: true,
+        });
+      }
+      await renew(1);
+      web.volumes.push(`${certificates}/live/site.pem:/site.pem:ro`);
+      await clone("four");
+      await ok("up", "--yes");
+      await agent.ok("exec", "site/web", "sh", "-c", "printf kept >/kept");
+      await renew(2);
+      await Deno.remove(`${certificates}/archive/1.pem`);
+      await agent.ok("restart", "site");
+      assert.equal(await read("/site.pem", "/kept"), "certificate 2 kept");
+      assert.match(await ok("up"), /^= web +keep$/m);
+      await renew(3);
+      await ok("up");
+      assert.equal(await read("/site.pem"), "certificate 3 ");
+      await renew(4);
+      await Deno.chown(`${certificates}/live`, 1000, 1000);
+      assert.equal((await cli("restart", "web.1")).code, 2);
+      await ok("restart", "web.1", "--yes");
+      assert.equal(await read("/site.pem"), "certificate 4 ");
+    },
+  );
   await ok("down");
 }

@@ -58,3 +58,28 @@ export async function readConsent(project: ProjectKey, io: Io): Promise<StoredCo
     return { allowed: [], mounts: [] };
   }
 }
+
+/** Returns the mounted paths with symbolic links that the user has allowed an application, from any directory. */
+export function allowedLinks(
+  application: string,
+  io: Io,
+): { path: string; realPath: string; folder: string }[] {
+  // The hooks that systemd runs have no HOME.
+  const directory = `${stateFolder(io) ?? "/root/.local/state/hypercore"}/consent`;
+  try {
+    const files = Array.from(Deno.readDirSync(directory)).filter(({ name }) =>
+      name.startsWith(`${application}.`)
+    );
+    return files.flatMap(({ name }) => {
+      const { folder, allowed }: StoredConsent & ProjectKey = JSON.parse(
+        io.readTextFile(`${directory}/${name}`),
+      );
+      return allowed.filter((key) => key.startsWith('["folder ')).map((key) => {
+        const [reach, realPath]: string[] = JSON.parse(key);
+        return { path: reach.slice("folder ".length, -":rw".length), realPath, folder };
+      });
+    });
+  } catch {
+    return []; // `readConsent` reports a damaged file
+  }
+}

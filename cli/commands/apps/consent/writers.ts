@@ -34,6 +34,8 @@ export interface Inquiry {
   io: Io;
 }
 
+/** Mode bits of a directory that its group or everyone can write, and of one in which users can replace only their own entries. */
+const [WRITABLE_BY_OTHERS, STICKY] = [0o022, 0o1000];
 const UNKNOWN: PathWriters = { isMounted: false, hasUnknownWriters: true, containsWritable: true };
 
 /** The writers of some resolved paths, of their symbolic links, and of all directories above these. */
@@ -90,6 +92,14 @@ export class Writers {
       const boundary = this.#narrowestWritable(dirname(link));
       return boundary !== undefined && !isWithin(realPath, boundary);
     });
+  }
+
+  /** Reports whether neither a workload nor another user of this machine can have changed where a path leads. */
+  isLedByRoot({ realPath, links }: ResolvedPath): boolean {
+    // A directory in the real path may have replaced a link.
+    const above = { path: dirname(realPath), realPath: dirname(realPath), links };
+    const entries = (links.length > 0 ? links : [realPath]).flatMap(withParents);
+    return !this.couldWrite(above) && entries.every(isReplacedOnlyByRoot);
   }
 
   #around({ realPath, links }: ResolvedPath): PathWriters[] {
@@ -187,6 +197,17 @@ function checkoutsFile(io: Io): string | undefined {
 function checkoutsFileOfSudoUser(io: Io): string | undefined {
   const home = homeOfSudoUser(io);
   return home && `${home}/.local/state/hypercore/checkouts.json`;
+}
+
+/** Reports whether the permissions of its directory let only root replace an entry. */
+function isReplacedOnlyByRoot(path: string): boolean {
+  try {
+    const { uid, mode } = Deno.lstatSync(dirname(path));
+    const isShared = (mode! & WRITABLE_BY_OTHERS) !== 0;
+    return uid === 0 && (!isShared || ((mode! & STICKY) !== 0 && Deno.lstatSync(path).uid === 0));
+  } catch {
+    return false; // it has changed just now
+  }
 }
 
 /** Returns an absolute path and the directories above it, from the inside out. */

@@ -161,6 +161,23 @@ export async function allowPaths(
   return () => kept.disposeAsync();
 }
 
+/** Stores the paths of the deployed services as the Compose files name them, for `restart`. */
+export async function recordDeclaredPaths(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
+  const { project: { folder, ownsFolder }, services, isAtHome } = mounting;
+  const entries = rows.flatMap(({ path, facts, mounts }) =>
+    mounts.filter(({ service }) => isAtHome && facts && (services.length === 0 || services.includes(service)))
+      .map(({ service, target }) => ({
+        service,
+        target,
+        path,
+        realPath: facts!.realPath,
+        folder,
+        ownsFolder,
+      }))
+  );
+  await rootAccess(mounting)?.declaredPaths.add(entries);
+}
+
 /** Creates missing paths as folders, as Docker does. Throws {@linkcode CommandError}. */
 export async function createPaths(paths: readonly string[], mounting: Mounting): Promise<void> {
   for (const path of paths) {

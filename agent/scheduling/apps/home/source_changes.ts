@@ -1,0 +1,124 @@
+import type {
+  AppRevision,
+  ChangeSourcesRequest,
+  Service,
+  SourceChange,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { withSource, withSources } from "../../../spec/home/source_changes.ts";
+import type { WorkloadManager } from "../../../workloads/manager.ts";
+import { type ChangeOptions, withKeyedNames } from "../app_changes.ts";
+import type { AppGarbage } from "../app_garbage.ts";
+import type { AppLocks } from "../app_locks.ts";
+import type { AppStore } from "../app_store.ts";
+import { notFound, notReceived, refusal } from "../check_application.ts";
+import { outcomeOf } from "../rollout_stream.ts";
+import { requireRoot } from "./token_changes.ts";
+
+export interface SourceChangesOptions {
+  nodeId: string;
+  store: AppStore;
+  locks: Pick<AppLocks, "take">;
+  garbage: Pick<AppGarbage, "reserve">;
+  core: Pick<ClusterCore, "replicas">;
+  manager: Pick<WorkloadManager, "list" | "changeSources">;
+}
+
+/**
+ * Implements `AppService.ChangeSources`. A new revision would replace the containers, which `restart` promises to keep. So the stored
+ * revisions are changed instead, all of them: as in Docker, a rollback does not bring back the former target of a link.
+ */
+export async function changeSources(
+  request: ChangeSourcesRequest,
+  options: SourceChangesOptions & ChangeOptions,
+): Promise<void> {
+  const { nodeId, store, locks, garbage, manager } = options;
+  const { application: name } = request;
+  const action = `restart "${name.slice(0, 64)}"`;
+  requireRoot(options.client, action);
+  const lock = await locks.take(name, { ...options, action });
+  try {
+    const { key, value } = changeableRevision(request, { ...options, action });
+    const keyed = withKeyedCopies(request, value.contentKey);
+    const changesOf = (service: string | undefined) =>
+      keyed.changes.filter((each) => each.service === service);
+    const replicas = manager.list().filter(({ spec }) => spec.replica?.application === name)
+      .map((workload) => ({ workload, changes: changesOf(workload.spec.replica!.service) }));
+    for (const { workload, changes } of replicas) {
+      await manager.changeSources(workload, { changes, isDryRun: true });
+    }
+    const { added } = store.growthOf(name, { key, value }, keyed.contents);
+    using _room = await garbage.reserve(name, { added, contents: [] }, { ...options, action });
+    await store.addContents(name, keyed.contents);
+    for (const stored of store.revisions(name)) {
+      const changed = withChangedServices(stored.value, changesOf);
+      if (changed !== stored.value) await store.replaceRevision(name, { key: stored.key, value: changed });
+    }
+    const folders = store.folders(name);
+    const rootMounts = folders.rootMounts.map((each) => ({
+      ...each,
+      mount: withSource(each.mount!, changesOf(each.service)),
+    }));
+    await store.putFolders(name, { ...folders, rootMounts });
+    // Last, because the client finds out from the replicas what an interrupted call has left to do.
+    for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });
+  } finally {
+    await lock.release(nodeId);
+  }
+}
+
+/** Returns the desired revision. Throws during a rollout, whose controller writes that too, and if a replica is on another node. */
+function changeableRevision(
+  { application: name, changes }: ChangeSourcesRequest,
+  { store, core, action }: SourceChangesOptions & { action: string },
+) {
+  if (changes.some(({ mount }) => mount?.type !== "bind" && mount?.type !== "volume")) {
+    throw refusal(action, "invalid", "only bind mounts and volumes have a source");
+  }
+  const record = store.record(name);
+  if (record === undefined || record.isRemoving) throw notFound(name);
+  if (outcomeOf(name, record.revision, store) === undefined) {
+    throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends");
+  }
+  const value = store.revision(name, record.revision);
+  if (value === undefined) throw notReceived(action, record.revision);
+  for (const { isSelf, nodeName, workload } of core.replicas(name)) {
+    const { service } = workload.sourceRequest!.replica!;
+    if (isSelf || changes.every((each) => each.service !== service)) continue;
+    throw refusal(action, "precondition", `"${service}" is on ${nodeName}; run "hypercore up" instead`);
+  }
+  return { key: record.revision, value };
+}
+
+/** Names the contents as a deployment would, so that the next one finds nothing to change. */
+function withKeyedCopies({ application, changes, contents }: ChangeSourcesRequest, key: Uint8Array) {
+  const keyed = withKeyedNames({ services: [], contents }, { application, key }).contents;
+  const recordOf = ({ digest }: { digest: string }) => `content/${application}/${digest}`;
+  const records = new Map(contents.map((each, at) => [recordOf(each), recordOf(keyed[at])]));
+  return {
+    contents: keyed,
+    changes: changes.map(({ copy, ...change }) => ({
+      ...change,
+      copy: copy && records.has(copy.record) ? { ...copy, record: records.get(copy.record)! } : undefined,
+    })),
+  };
+}
+
+/** Returns the same object if the revision has none of the mounts. */
+function withChangedServices(
+  revision: AppRevision,
+  changesOf: (service: string) => SourceChange[],
+): AppRevision {
+  let isChanged = false;
+  const changed = (service: Service) => {
+    const template = withSources(service.template!, changesOf(service.name));
+    isChanged ||= template !== service.template;
+    return { ...service, template };
+  };
+  const services = revision.services.map((release) => ({
+    ...release,
+    service: changed(release.service!),
+    outdated: Object.fromEntries(Object.entries(release.outdated).map(([id, each]) => [id, changed(each)])),
+  }));
+  return isChanged ? { ...revision, services } : revision;
+}

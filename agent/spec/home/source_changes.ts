@@ -1,0 +1,27 @@
+import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { SourceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { sourceKey } from "../mount_sources.ts";
+
+/** Applies the changes of its service to a request. Returns the same object if it has none of their mounts. */
+export function withSources(request: VmSpawnRequest, changes: readonly SourceChange[]): VmSpawnRequest {
+  const due = changes.filter((change) => request.mounts.some((mount) => isChangedBy(mount, change)));
+  if (due.length === 0) return request;
+  return {
+    ...request,
+    mounts: request.mounts.map((mount) => withSource(mount, due)),
+    files: request.files.map((file) => due.find(({ copy }) => copy?.target === file.target)?.copy ?? file),
+  };
+}
+
+/** Applies the changes of its service to a mount. */
+export function withSource(mount: Mount, changes: readonly SourceChange[]): Mount {
+  const path = changes.find((change) => isChangedBy(mount, change))?.path;
+  if (path === undefined) return mount;
+  return mount.type === "bind" ? { ...mount, source: path } : { ...mount, subpath: path };
+}
+
+/** An earlier revision may mount the path with more access than root has now agreed to. */
+function isChangedBy(mount: Mount, { mount: old }: SourceChange): boolean {
+  return mount.target === old!.target && mount.readOnly === old!.readOnly &&
+    sourceKey(mount) === sourceKey(old!);
+}

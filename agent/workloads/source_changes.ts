@@ -1,0 +1,41 @@
+import type { SourceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { asRunOn } from "../spec/home/home_paths.ts";
+import { parseStored } from "../spec/mod.ts";
+import { withSources } from "../spec/home/source_changes.ts";
+import type { WorkloadContext } from "./context.ts";
+import { requestLabels } from "./labels.ts";
+import { allocationOf } from "./sleep/sleep_plan.ts";
+import { checkMounts } from "./spawner.ts";
+import type { Workload } from "./workload.ts";
+
+/**
+ * Gives mounts of a workload other sources from its next start on. It keeps its container, and its process is not affected. Throws
+ * `precondition` if this node would not admit these mounts, and while the workload is being created or moved. A dry run only checks that.
+ */
+export function changeSources(
+  context: WorkloadContext,
+  workload: Workload,
+  { changes, isDryRun }: { changes: readonly SourceChange[]; isDryRun?: boolean },
+): Promise<void> {
+  const { queue, ledger, options: { engine, node } } = context;
+  const { id } = workload;
+  return queue.run(id, async () => {
+    const { record, hold } = workload;
+    const request = withSources(record.request, changes);
+    if (request === record.request || workload.phase === "stopping") return;
+    if (!record.isComplete || (hold ?? record.takenFrom ?? record.givenTo) !== undefined) {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot change the mounts of "${id}": it is being created or moved`,
+      );
+    }
+    const { mounts } = parseStored(asRunOn(request, node.nodeName));
+    const changed = mounts.filter(({ target }) => changes.some(({ mount }) => mount!.target === target));
+    await checkMounts(context, { ...workload.spec, mounts: changed.filter(({ type }) => type === "bind") });
+    if (isDryRun) return;
+    await engine.changeSources(id, { mounts: changed, labels: requestLabels(request) });
+    workload.changeSources(withSources(workload.record.request, changes), mounts);
+    if (record.outcome === undefined) ledger.adopt(id, allocationOf(workload));
+  });
+}

@@ -1,0 +1,292 @@
+/**
+ * Makes root's `restart` resolve the sources of mounts again, as Docker does at each start. Agents follow no symbolic link, so a
+ * deployment gives them real paths. This reads no Compose file: it takes the paths from the node's `DeclaredPaths`. See docs/trust.md.
+ */
+
+import { lstatSync } from "node:fs";
+import { relative } from "node:path";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { create } from "@bufbuild/protobuf";
+import { type DeclaredPath, RootAccess, subjectOf } from "../../../agent/node/root_access.ts";
+import { overlaps } from "../../../agent/spec/folders.ts";
+import { realPathOf } from "../../../agent/spec/home/project_home.ts";
+import { isWithin } from "../../../agent/spec/mounts.ts";
+import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type AppFolders, AppService, SourceChangeSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { InspectResponse } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import type { Api } from "../../client/mod.ts";
+import { Contents } from "../../compose/contents.ts";
+import { coveredFolders, enteredFolder } from "../../compose/covered_folders.ts";
+import { fileProblem } from "../../compose/local_files.ts";
+import { type ResolvedPath, resolvePath } from "../../compose/project_path.ts";
+import type { Reach } from "../../compose/types.ts";
+import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions, ConsentOptions } from "../../options/mod.ts";
+import { printable } from "../../output/mod.ts";
+import { grantConsent } from "../apps/consent/mod.ts";
+import { consentParagraph, reviewConsent } from "../apps/consent/review.ts";
+import { allowedLinks } from "../apps/consent/state.ts";
+import { Writers } from "../apps/consent/writers.ts";
+import { smallContent } from "../apps/mounts/content.ts";
+import { inspectReplicas, requireMounted, staleMountsOf } from "../apps/mounts/replaced.ts";
+import type { Selection } from "./targets.ts";
+
+/** The `restart` of root on a node. */
+interface Restart extends Selection {
+  options: ClientOptions & ConsentOptions;
+  action: string;
+  api: Api;
+  io: Io;
+}
+
+interface Context extends Restart {
+  root: RootAccess;
+  folders: AppFolders;
+  nodeId: string;
+}
+
+/** A mount whose path has another real path than the service has. */
+interface Relink {
+  declared: DeclaredPath;
+  resolved: ResolvedPath;
+  mount: Mount;
+  /** Whether other nodes get a copy of it. */
+  hasCopy: boolean;
+}
+
+/**
+ * Gives the services what the paths of their mounts lead to now, from their next start on. Throws {@linkcode CommandError} or `UsageError`,
+ * before anything has changed, if a service would not start with that, would lose an unmounted file system, or lacks consent.
+ */
+export async function relinkMounts(restart: Restart): Promise<void> {
+  const { application, options, action, api } = restart;
+  const { folders, nodeId } = await api.client(AppService).getFolders({ application }).catch(
+    api.failure(action),
+  );
+  const context = {
+    ...restart,
+    folders: folders!,
+    nodeId,
+    root: new RootAccess(options.dataDir, application),
+  };
+  const stored = context.root.declaredPaths.list();
+  const services = [...folders!.rootMounts, ...stored].map(({ service }) => service)
+    .filter((name) => restart.services.length === 0 || restart.services.includes(name));
+  const replicas = await inspectReplicas(application, { ...restart, services });
+  requireMounted(replicas.flatMap(staleMountsOf), restart);
+  const relinks: Relink[] = [];
+  for (const own of Map.groupBy(replicas, serviceOf).values()) {
+    relinks.push(...await relinksOf(own, { ...context, stored }));
+  }
+  if (relinks.length === 0) return;
+  for (const relink of relinks) requireUsable(relink, context);
+  await requireConsent(relinks, context);
+  await apply(relinks, context);
+}
+
+function serviceOf({ workload }: InspectResponse): string {
+  return workload!.sourceRequest!.replica?.service ?? "";
+}
+
+/** Compares the paths of a service with what its replicas have. Warns of the changes that only a deployment can make. */
+async function relinksOf(
+  replicas: readonly InspectResponse[],
+  context: Context & { stored: readonly DeclaredPath[] },
+): Promise<Relink[]> {
+  const { folders, nodeId, stored, io } = context;
+  const service = serviceOf(replicas[0]);
+  const isHere = replicas.every(({ node }) => node?.id === nodeId);
+  const relinks = new Map<string, Relink>();
+  const outdated = new Set<DeclaredPath>();
+  for (const { workload } of replicas) {
+    const { mounts, files } = workload!.sourceRequest!;
+    for (const mount of mounts) {
+      const declared = declaredPathOf({ service, mount }, context);
+      // The files of a managed directory are with its services, so no path in it can be resolved while they are away.
+      if (declared === undefined || (!isHere && enteredFolder(declared.path, coveredFolders()))) continue;
+      const resolved = resolve(declared, context);
+      if (resolved.realPath === realPathOf(mount, folders)) continue;
+      const hasCopy = files.some(({ target }) => target === mount.target);
+      if (isHere) relinks.set(`${mount.target}:${declared.realPath}`, { declared, resolved, mount, hasCopy });
+      else outdated.add(declared);
+    }
+    for (const { target } of files.filter((file) => mounts.every((mount) => mount.target !== file.target))) {
+      const sent = stored.findLast((each) => each.service === service && each.target === target);
+      if (sent !== undefined && leadsElsewhere(sent)) outdated.add(sent);
+    }
+  }
+  for (const { path } of outdated) {
+    const text =
+      `warning: ${service} keeps its copy of the former ${path}; "hypercore up" sends the present one`;
+    await io.err(`${printable(text, Infinity)}\n`);
+  }
+  return [...relinks.values()];
+}
+
+/** Returns undefined unless root has deployed this mount on this node. */
+function declaredPathOf(
+  { service, mount }: { service: string; mount: Mount },
+  { application, folders, stored, io }: Context & { stored: readonly DeclaredPath[] },
+): DeclaredPath | undefined {
+  const { target } = mount;
+  const realPath = realPathOf(mount, folders);
+  const isSame = (each: { service: string; target?: string }) =>
+    each.service === service && each.target === target;
+  // A token cannot choose the mounts of such an application.
+  if (
+    !folders.hadRealPaths ||
+    !folders.rootMounts.some((each) => isSame({ ...each, target: each.mount!.target }))
+  ) {
+    return undefined;
+  }
+  const known = stored.find((each) => isSame(each) && each.realPath === realPath);
+  if (known !== undefined || mount.home === "") return known;
+  // Release 0.4.0 has only left the consent to paths outside the project.
+  const allowed = allowedLinks(application, io).filter((each) => each.realPath === realPath);
+  const isClear = new Set(allowed.map(({ path }) => path)).size === 1;
+  return isClear ? { ...allowed[0], service, target, ownsFolder: false } : undefined;
+}
+
+function resolve({ service, path }: DeclaredPath, { action }: Context): ResolvedPath {
+  try {
+    return resolvePath(path);
+  } catch (cause) {
+    const reason = `service "${service}" mounts ${path}: ${fileProblem(cause)}`;
+    throw new CommandError(printable(`${action}: ${reason}`, Infinity), undefined, { cause });
+  }
+}
+
+/** The service of a copy needs nothing at that path, so its restart must not fail for it. */
+function leadsElsewhere({ path, realPath }: DeclaredPath): boolean {
+  try {
+    return resolvePath(path).realPath !== realPath;
+  } catch {
+    return false;
+  }
+}
+
+/** Throws {@linkcode CommandError} for a new target that is missing, or that needs another kind of mount. */
+function requireUsable({ declared, resolved: { realPath } }: Relink, { action }: Context): void {
+  const refuse = (reason: string) => {
+    const mount = `service "${declared.service}" mounts ${declared.path}, which now leads to ${realPath}`;
+    return new CommandError(printable(`${action}: ${mount}. ${reason}`, Infinity));
+  };
+  const paths = [declared.realPath, realPath];
+  const crossed = coveredFolders().find(({ path }) =>
+    paths.some((each) => overlaps(each, path)) && !paths.every((each) => isWithin(each, path))
+  );
+  if (crossed) {
+    throw refuse(`That changes its use of the managed directory ${crossed.path}; run "hypercore up"`);
+  }
+  if (lstatSync(realPath, { throwIfNoEntry: false }) === undefined) {
+    throw refuse("That does not exist; repair the link");
+  }
+}
+
+/** Asks what `up` would ask about the new targets, except where only root can have chosen them. */
+async function requireConsent(relinks: readonly Relink[], context: Context): Promise<void> {
+  const { application, folders, root } = context;
+  const writers = await Writers.of(relinks.map(({ resolved }) => resolved), context);
+  const doubted = relinks.filter(({ resolved }) => !writers.isLedByRoot(resolved));
+  const isInProject = ({ declared, resolved }: Relink) =>
+    declared.ownsFolder && isWithin(resolved.realPath, declared.folder);
+  const isMountedAlready = ({ resolved, mount }: Relink) =>
+    folders.rootMounts.some((each) =>
+      isWithin(resolved.realPath, realPathOf(each.mount!, folders)!) &&
+      (mount.readOnly || !each.mount!.readOnly)
+    );
+  const consents = [];
+  let needsAllowance = false;
+  for (const [folder, own] of Map.groupBy(doubted, ({ declared }) => declared.folder)) {
+    // A workload must not lead a mount out of what it can write, or to a path of the project that no service has, such as .env.
+    const forgeable = own.filter((each) =>
+      writers.hasEscapingLink(each.resolved) ||
+      (isInProject(each) && writers.couldWrite(each.resolved) && !isMountedAlready(each))
+    );
+    const asked = own.filter((each) => !isInProject(each) || forgeable.includes(each));
+    for (const each of asked) needsAllowance ||= await missingEntry(each, root) !== undefined;
+    const project = {
+      application: { name: application },
+      folder,
+      reaches: asked.map(reachOf),
+      ownIfNew: [],
+      ownByDirectory: [],
+      sourcePaths: forgeable.map(({ resolved }) => resolved),
+      mountedPaths: own.map(({ resolved }) => resolved),
+    };
+    consents.push(await reviewConsent(project, context));
+  }
+  // As for `up`, an earlier consent does not bring back what the node no longer allows.
+  const paragraphs = [
+    ...consents.map((consent) => consentParagraph(consent)),
+    ...needsAllowance
+      ? [{ text: "! The services get access to the new targets.\n", needsConsent: true }]
+      : [],
+  ];
+  await grantConsent(consents, { ...context, paragraphs });
+}
+
+function reachOf({ declared, resolved: { path, realPath }, mount }: Relink): Reach {
+  return {
+    kind: "folder",
+    name: `${path}:${mount.readOnly ? "ro" : "rw"}`,
+    usedBy: [`services.${declared.service}`],
+    targets: [realPath],
+  };
+}
+
+/** Returns the entry that the node's allowlist lacks for the new target, as a deployment would choose it. */
+async function missingEntry(
+  { mount, resolved: { realPath } }: Relink,
+  root: RootAccess,
+): Promise<string | undefined> {
+  if (mount.type !== "bind") return undefined;
+  const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: realPath, access: "rw" });
+  const entry = await root.missingEntry({ source: realPath, readOnly: mount.readOnly, allowsSetuid });
+  // A link that has appeared since the path was resolved would lead to a path that nobody has agreed to.
+  return entry !== undefined && subjectOf(entry) === realPath ? entry : undefined;
+}
+
+async function apply(relinks: readonly Relink[], context: Context): Promise<void> {
+  const { application, folders, root, action, api, io } = context;
+  const contents = new Contents(application);
+  const changes = [];
+  const entries: string[] = [];
+  // Of two entries for one path, the writable one counts.
+  for (const relink of relinks.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
+    const { declared: { service }, resolved: { realPath }, mount, hasCopy } = relink;
+    const managed = folders.volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
+    const content = hasCopy ? await smallContent(realPath) : undefined;
+    const copy = content && contents.hasRoomFor(content.data)
+      ? contents.add(content.data, { ...content, path: mount.target })
+      : undefined;
+    const path = managed ? relative(managed.path, realPath) : realPath;
+    changes.push(create(SourceChangeSchema, { service, mount, path, copy }));
+    const entry = await missingEntry(relink, root);
+    if (entry !== undefined) entries.push(entry);
+  }
+  const bySubject = new Map(entries.map((entry) => [subjectOf(entry), entry]));
+  const withdraw = await root.allow([...bySubject.values()]).catch(api.failure(action));
+  await root.recordWritable(
+    relinks.filter(({ mount }) => !mount.readOnly).map(({ resolved }) => resolved.realPath),
+  );
+  // The first entry is new if the path was only known from the consent to release 0.4.0.
+  await root.declaredPaths.add(
+    relinks.flatMap(({ declared, resolved: { realPath } }) => [declared, { ...declared, realPath }]),
+  );
+  await api.client(AppService).changeSources({ application, changes, contents: contents.all }).catch(
+    async (error) => {
+      const { code } = ConnectError.from(error);
+      // After another failure, replicas may have the new sources.
+      if (code === Code.FailedPrecondition || code === Code.Unimplemented) await withdraw();
+      if (code !== Code.Unimplemented) return api.failure(action)(error);
+      throw new CommandError(
+        `${action}: this agent is too old to follow a changed link; run "hypercore up" instead`,
+      );
+    },
+  );
+  for (const { declared: { service, path }, resolved } of relinks) {
+    await io.err(`${printable(`${service}: ${path} now leads to ${resolved.realPath}`, Infinity)}\n`);
+  }
+}

@@ -1,0 +1,120 @@
+/** The sources of an existing container's mounts: which were replaced, and which its next start opens. */
+
+import { posix } from "node:path";
+import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { ContainerMount } from "../engine.ts";
+import { sharedPath } from "../vm/specs.ts";
+import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
+import { parseMountTable, readMountTable } from "../volumes/mount_table.ts";
+import { isKernelPath } from "../volumes/names.ts";
+import { findReplacedMounts, type ReplacedMount, type RequestedMount } from "../volumes/replaced_sources.ts";
+import { type EngineContext, findTask } from "./context.ts";
+import { readIfThere } from "./lost_processes.ts";
+import { isProcessOf, processAgeMs } from "./processes.ts";
+import {
+  decodeJson,
+  decodeLabels,
+  ENGINE_PREFIX,
+  type EngineRecord,
+  recordLabels,
+  updateLabels,
+} from "./record.ts";
+import { originalSpec } from "./task_namespace.ts";
+
+/** Runtimes whose task has the container's mounts in the node's kernel. */
+const WITH_MOUNT_TABLE = ["runc", "crun", "vm"];
+
+/** Label with the {@linkcode PendingTargets} as JSON. */
+const PENDING_LABEL = `${ENGINE_PREFIX}pendingTargets`;
+
+/** The targets of the mounts whose sources were changed while the task with this pid was running, which keeps the former ones. */
+interface PendingTargets {
+  pid: number;
+  targets: string[];
+}
+
+/** Implements `ContainerEngine.replacedMounts`. */
+export async function replacedMounts(
+  context: Pick<EngineContext, "client" | "folders">,
+  { container, record }: { container: Container; record: Pick<EngineRecord, "options" | "vm"> },
+): Promise<ReplacedMount[]> {
+  if (!WITH_MOUNT_TABLE.includes(record.options.runtime.name)) return [];
+  const spec = originalSpec(decodeJson(container.spec!) as Record<string, unknown>);
+  const mounts: RequestedMount[] = [];
+  for (const [index, mount] of mountsOf(spec).entries()) {
+    if (!isDirectoryMount(mount) || mount.isOfImage || isKernelPath(mount.source)) continue;
+    const { base, subpath } = context.folders.split(mount);
+    if (subpath === "") continue;
+    const realBase = await Deno.realPath(base).catch(() => base); // a mirrored volume may be away
+    mounts.push({
+      source: posix.join(realBase, subpath),
+      target: mount.destination,
+      mountPoint: record.vm ? sharedPath(index) : mount.destination,
+      isReadOnly: mount.options.includes("ro"),
+      isInVolume: base !== "/",
+    });
+  }
+  const process = mounts.length > 0 ? await findTask(context, container.id) : undefined;
+  if (process?.status !== Status.RUNNING && process?.status !== Status.PAUSED) return [];
+  const { pid } = process;
+  const task = parseMountTable(await readIfThere(`/proc/${pid}/mountinfo`));
+  // Checked after reading, because the process may have ended and its pid may have been reused.
+  if (task.length === 0 || !await isProcessOf(container.id, pid).catch(() => false)) return [];
+  const startedAtMs = Date.now() - (processAgeMs(pid) ?? 0);
+  const targets = pendingTargets(container, pid);
+  const pending = mounts.filter(({ target }) => targets.includes(target));
+  const replaced = await findReplacedMounts(mounts.filter((mount) => !pending.includes(mount)), {
+    root: `/proc/${pid}/root`,
+    startedAtMs,
+    node: readMountTable(),
+    task,
+  });
+  // Root has chosen the new sources already, so there is nothing to ask.
+  const relinked = { cause: "deleted", location: "", hasFiles: false } as const;
+  return [
+    ...replaced,
+    ...pending.map(({ source, target, isReadOnly }) => ({ ...relinked, source, target, isReadOnly })),
+  ];
+}
+
+/** Implements `ContainerEngine.changeSources`. */
+export async function changeSources(
+  context: Pick<EngineContext, "client" | "folders">,
+  { container, record, mounts, labels, signal }: {
+    container: Container;
+    record: EngineRecord;
+    mounts: readonly ContainerMount[];
+    labels: Record<string, string>;
+    signal: AbortSignal;
+  },
+): Promise<void> {
+  const byTarget = new Map(mounts.map((mount) => [mount.target, mount]));
+  const spec = originalSpec(decodeJson(container.spec!) as Record<string, unknown>);
+  const specMounts = mountsOf(spec).map((mount) => {
+    const changed = byTarget.get(mount.destination);
+    if (changed?.type === "bind") return { ...mount, source: changed.source };
+    if (changed?.type !== "volume") return mount;
+    return { ...mount, source: posix.join(context.folders.split(mount).base, changed.subpath ?? "") };
+  });
+  const options = {
+    ...record.options,
+    mounts: record.options.mounts?.map((mount) => byTarget.get(mount.target) ?? mount),
+  };
+  const { pid = 0 } = await findTask(context, container.id, signal) ?? {};
+  const pending: PendingTargets = {
+    pid,
+    targets: [...new Set([...pendingTargets(container, pid), ...byTarget.keys()])],
+  };
+  await updateLabels(context, container.id, {
+    labels: { ...labels, [PENDING_LABEL]: JSON.stringify(pending), ...recordLabels({ options }) },
+    spec: { ...spec, mounts: specMounts },
+    container,
+    signal,
+  });
+}
+
+function pendingTargets(container: Container, pid: number): string[] {
+  const pending: PendingTargets | null = JSON.parse(decodeLabels(container)[PENDING_LABEL] ?? "null");
+  return pending?.pid === pid ? pending.targets : [];
+}
