@@ -1,6 +1,6 @@
 /**
- * Makes restored files sparse again. restic 0.14 writes all zeros, and fallocate(1) takes one file per process, so the agent makes the
- * system calls itself, outside its main thread.
+ * Makes restored files sparse again. A restore skips only long runs of zeros, and fallocate(1) takes one file per process, so the agent
+ * makes the system calls itself, outside its main thread.
  *
  * @module
  */
@@ -17,7 +17,7 @@ const READ_BYTES = 4 << 20;
 const ZEROS = Buffer.alloc(BLOCK_BYTES);
 
 const [O_RDWR, O_NOATIME, O_CLOEXEC] = [0o2, 0o1000000, 0o2000000];
-const [KEEP_SIZE, PUNCH_HOLE] = [0x1, 0x2];
+const [KEEP_SIZE, PUNCH_HOLE, SEEK_DATA] = [0x1, 0x2, 3];
 const [AT_EMPTY_PATH, STATX_MTIME, UTIME_OMIT] = [0x1000, 0x40, (1n << 30n) - 2n];
 /** Length of `struct statx`, and position of the seconds and nanoseconds of `stx_mtime` in it, in words of 64 bits. */
 const [STATX_WORDS, MTIME_WORD] = [32, 14];
@@ -54,6 +54,9 @@ async function digFile(
     let restoreAttributes: (() => Promise<void>) | undefined;
     for (let offset = 0; offset < size; offset += READ_BYTES) {
       signal.throwIfAborted();
+      // Skips what is a hole already.
+      offset = Number(await libcAsync.lseek(fd, BigInt(offset), SEEK_DATA));
+      if (offset < 0) break; // the rest is a hole
       const length = checked("read", await libcAsync.read(fd, buffer, BigInt(READ_BYTES)));
       if (length !== Math.min(READ_BYTES, size - offset)) throw new Error("a part of it cannot be read");
       for (const [from, to] of zeroRanges(buffer.subarray(0, length))) {

@@ -40,7 +40,8 @@ import {
   watchCopy,
   watchRestore,
 } from "../../storage/backups/restic_progress.ts";
-import { OldResticError, requireRestic } from "../../storage/backups/restic_version.ts";
+import { OldResticError, requireRestic, type ResticFeatures } from "../../storage/backups/restic_version.ts";
+import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 const CLUSTER_FILE = "cluster.json";
@@ -95,7 +96,7 @@ export class TargetRepository implements AsyncDisposable {
   readonly signal: AbortSignal;
   readonly containerdNamespace: string | undefined;
   readonly #cacheDir: string;
-  #hasRestic = false;
+  #features: ResticFeatures | undefined;
 
   private constructor(target: Target, { dir, signal, containerdNamespace }: TargetRepositoryOptions) {
     this.containerdNamespace = containerdNamespace;
@@ -191,10 +192,9 @@ export class TargetRepository implements AsyncDisposable {
     }
   }
 
-  /** Returns the size of a snapshot's files, bytes. */
-  async sizeOf(snapshot: string): Promise<number> {
-    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)]))
-      .total_size;
+  /** Returns the disk space that the restore of a snapshot needs, bytes. */
+  sizeOf(snapshot: string): Promise<number> {
+    return restoredSize(snapshot, (args, onStdout) => this.#run(args, { onStdout }));
   }
 
   /** Restores the directory `data` of a volume's snapshot into an empty directory. */
@@ -293,12 +293,17 @@ export class TargetRepository implements AsyncDisposable {
     using scope = new AbortScope([this.signal, signal, hopeless.signal]);
     const isSftp = parseTargetAddress(url).kind === "sftp";
     const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
-    const command = { program: "restic", args: ["--quiet", ...ssh, ...args] };
-    const confined = await this.#confined(command, { writable, source });
+    const confine = (more: readonly string[]) =>
+      this.#confined({ program: "restic", args: ["--quiet", ...ssh, ...args, ...more] }, {
+        writable,
+        source,
+      });
     let stderr = "";
     try {
-      if (!this.#hasRestic) await requireRestic();
-      this.#hasRestic = true;
+      this.#features ??= await requireRestic();
+      const confined = args[0] === "restore"
+        ? await sparseRestore(confine, this.#features)
+        : await confine([]);
       const { code, stdout, signal: endedBy } = await runCommand({
         ...firstToDie(confined, this.containerdNamespace),
         env: {

@@ -16,7 +16,8 @@ import {
   volumeOf,
 } from "./repository.ts";
 import { STATUS_ENV, watchBackup, watchRestore } from "./restic_progress.ts";
-import { requireRestic } from "./restic_version.ts";
+import { requireRestic, type ResticFeatures } from "./restic_version.ts";
+import { restoredSize, sparseRestore } from "./sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 /** Exit code of `restic backup` if some files could not be read. */
@@ -100,7 +101,7 @@ export class Restic {
   readonly #cacheDir: string;
   readonly #run: RunCommand;
   readonly #containerdNamespace: string | undefined;
-  #isInstalled = false;
+  #features: ResticFeatures | undefined;
 
   /** `cacheDir` is the directory of restic's cache, which can be deleted at any time. */
   constructor(
@@ -114,15 +115,12 @@ export class Restic {
 
   /** Throws `precondition` if restic is not installed on this node, or is too old. */
   async require(): Promise<void> {
-    if (this.#isInstalled) return;
-    await requireRestic(this.#run);
-    this.#isInstalled = true;
+    this.#features ??= await requireRestic(this.#run);
   }
 
-  /** Returns the size of a snapshot's files, bytes. */
-  async sizeOf(snapshot: string, options: ResticRun): Promise<number> {
-    const { output } = await this.run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)], options);
-    return JSON.parse(output).total_size;
+  /** Returns the disk space that the restore of a snapshot needs, bytes. */
+  sizeOf(snapshot: string, options: ResticRun): Promise<number> {
+    return restoredSize(snapshot, (args, onStdout) => this.run(args, { ...options, onStdout }));
   }
 
   /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
@@ -141,8 +139,11 @@ export class Restic {
   async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
     const { access, cwd } = options;
     const cache = this.#cacheOf(options.repository);
-    const command = { program: "restic", args: ["--quiet", ...args] };
-    const confined = await confinedRestic(command, { ...access, cwd, cache });
+    const confine = (more: readonly string[]) =>
+      confinedRestic({ program: "restic", args: ["--quiet", ...args, ...more] }, { ...access, cwd, cache });
+    const confined = args[0] === "restore"
+      ? await sparseRestore(confine, this.#features ??= await requireRestic(this.#run))
+      : await confine([]);
     const watch = options.onProgress &&
       (args[0] === "backup" ? watchBackup : watchRestore)(options.onProgress);
     await using gateway = new ResticGateway(options);

@@ -57,7 +57,7 @@ Deno.test("a range is served with its length, and one beyond the end of its file
           assert.equal(response.headers.get("content-length"), String(end - from));
           return { code: 0, stdout: "", stderr: "" };
         },
-      }).run(["restore"], { repository: REPOSITORY, files, password: "secret" });
+      }).run(["dump"], { repository: REPOSITORY, files, password: "secret" });
     await read(0, 1);
     await read(7, pack.length);
     for (const from of [7, pack.length]) {

@@ -3,6 +3,8 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** The oldest usable release is 0.14. Earlier ones cannot read the compressed repositories that later ones write. */
 const OLDEST_MINOR = 14;
+/** First release with `restore --sparse`. */
+const SPARSE_MINOR = 15;
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 60_000;
 
@@ -20,8 +22,14 @@ export class OldResticError extends RuntimeError {
   }
 }
 
-/** Throws `precondition` if restic is not installed on this node, and {@linkcode OldResticError}. */
-export async function requireRestic(run: RunCommand = runCommand): Promise<void> {
+/** What differs between the usable releases of restic. */
+export interface ResticFeatures {
+  /** Whether `restore` accepts `--sparse`. */
+  hasSparseOption: boolean;
+}
+
+/** Returns what this node's restic can do. Throws `precondition` if restic is not installed, and {@linkcode OldResticError}. */
+export async function requireRestic(run: RunCommand = runCommand): Promise<ResticFeatures> {
   const { stdout } = await run({ program: "restic", args: ["version"], timeoutMs: VERSION_TIMEOUT_MS })
     .catch((cause) => {
       if (!(cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
@@ -31,4 +39,5 @@ export async function requireRestic(run: RunCommand = runCommand): Promise<void>
     });
   const [, version, minor] = /^restic (0\.(\d+)\.\d+)/.exec(stdout) ?? [];
   if (Number(minor) < OLDEST_MINOR) throw new OldResticError(version);
+  return { hasSparseOption: minor === undefined || Number(minor) >= SPARSE_MINOR };
 }
