@@ -3,13 +3,14 @@ import { basename, dirname, join } from "node:path";
 import { diskLevelOf, formatSize } from "../disk_level.ts";
 import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { exists, isEmptyDirectory, removeAll, syncFileSystem } from "../lib/files.ts";
+import { exists, isEmptyDirectory, removeAll, syncDirectory } from "../lib/files.ts";
 import { type IdMaps, privateView } from "../userns/private_view.ts";
 import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
 import { LiveCopy } from "../volumes/live_copy.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { DISK_ENTRIES, nameWithTime } from "../volumes/names.ts";
 import { disarm } from "../volumes/setuid_files.ts";
+import { UnsyncedChanges } from "../volumes/sync_changes.ts";
 import { CoverMounts } from "./mod.ts";
 import type { Entry } from "./cover_calls.ts";
 import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
@@ -128,11 +129,12 @@ export class PlainCopy implements Disposable {
   async receive(archive: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
     await this.#seal();
     const files = await this.#mountDraft();
+    const unsynced = new UnsyncedChanges(files);
     for (const name of await readdir(files)) await removeAll(`${files}/${name}`);
     const { isPrivate } = this.destination;
     await unpackFiles(files, archive, signal, isPrivate ? [] : ["--xattrs-exclude=security.capability"]);
     if (!isPrivate) await disarm(files, signal);
-    await syncFileSystem(files, signal);
+    await unsynced.sync(signal);
     await this.#checked();
   }
 
@@ -144,7 +146,9 @@ export class PlainCopy implements Disposable {
     const aside = { parent: this.#originals, name };
     if (this.#fixed !== undefined) await this.#swapEntries(from, { folder: this.#fixed, aside });
     else if (cover === undefined) this.#swap(from, { to: this.#target, aside });
-    await syncFileSystem(this.#originals.path);
+    for (const { path } of [from.parent, this.#draft, this.#originals, this.#fixed ?? this.#target.parent]) {
+      await syncDirectory(path);
+    }
     if (cover !== undefined) {
       await new CoverTransitions(this.#mounts).release(
         cover,
@@ -262,6 +266,7 @@ export class PlainCopy implements Disposable {
     const { uid, gid, mode } = await Deno.stat(fresh.path);
     await Deno.chown(folder.path, uid, gid);
     await Deno.chmod(folder.path, mode! & 0o7777);
+    await syncDirectory(old.path);
     calls.removeEmpty(from);
   }
 

@@ -330,7 +330,7 @@ export class HolderStack implements Holder, Disposable {
       if (direction === "out") await makeDirectory(dir);
       const files = await this.#fileSystem.files(scope.signal);
       copy ??= direction === "in"
-        ? new LiveCopy(dir, { ...options, target: files })
+        ? new LiveCopy(dir, { ...options, target: files, isInImage: true })
         : new LiveCopy(files, { ...options, target: dir });
       await copy[name](scope.signal);
     };

@@ -12,10 +12,20 @@ import { OPENED_DIRECTORY } from "./sandbox.ts";
 
 /** Major number of loop devices; see the kernel's Documentation/admin-guide/devices.txt. */
 const LOOP_MAJOR = 7;
+/** Ratio of the length of a volume's files to their disk usage above which the holes matter. */
+const SPARSE_RATIO = 1.1;
 
 /** Returns the disk usage of a volume's data directory, bytes; 0 if it does not exist. Visits each file, except in a disk image. */
 export async function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
   return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
+}
+
+/** Reports whether a directory's files are much longer than their disk usage `sizeBytes`, as sparse files are. Visits each file. */
+export async function hasLargeHoles(
+  path: string,
+  { sizeBytes, signal }: { sizeBytes: number; signal?: AbortSignal },
+): Promise<boolean> {
+  return await du([path], { unit: "--bytes", signal }) > SPARSE_RATIO * sizeBytes;
 }
 
 /**

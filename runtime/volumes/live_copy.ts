@@ -3,6 +3,7 @@ import type { ForeignFile } from "../files/foreign_trees.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { type Changes, ChangeWatch } from "./change_watch.ts";
 import { FileHelper } from "./file_helper.ts";
+import { imageUsage } from "./file_tools.ts";
 import { mountsAt } from "./mount_table.ts";
 import {
   BROKEN_OFF,
@@ -12,9 +13,11 @@ import {
   listChanges,
   LIVE_ATTEMPTS,
   parentOf,
+  type PassStart,
   VANISHED,
 } from "./rsync.ts";
 import { type Access, openedPath } from "./sandbox.ts";
+import { type ChangedPlaces, UnsyncedChanges } from "./sync_changes.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
 /** Shell script that prints something if a file at or below those of the paths $1… that exist has several names. */
@@ -40,6 +43,8 @@ export interface LiveCopyOptions {
   target: string;
   /** A directory around `target`, if only the path of that one is sure to have no link. Nothing outside it is written. */
   root?: string;
+  /** Whether `target` is in a volume's disk image. Not needed if the image is mounted at `target` itself. */
+  isInImage?: boolean;
   /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
   isDisarmed?: boolean;
   /** Names of entries of the source itself that are left out. */
@@ -58,6 +63,7 @@ export class LiveCopy implements StagedCopy {
   readonly #source: { outside: string; inside: string };
   readonly #target: string;
   readonly #root: string;
+  readonly #isInImage: boolean;
   /** Options of rsync for what is left out. */
   readonly #omissions: readonly string[];
   readonly #access: Access;
@@ -65,11 +71,13 @@ export class LiveCopy implements StagedCopy {
   readonly #changed = new ChangedFiles();
   /** Began before a pass that has copied everything else. */
   #watch: ChangeWatch | undefined;
+  /** Whether the whole target is on the disk. */
+  #isSynced = false;
 
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, isDisarmed, omitted = [], onProgress }: LiveCopyOptions,
+    { target, root = target, isInImage = false, isDisarmed, omitted = [], onProgress }: LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -78,6 +86,7 @@ export class LiveCopy implements StagedCopy {
     this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
     this.#target = target;
     this.#root = root;
+    this.#isInImage = isInImage;
     this.#omissions = [...isDisarmed ? DISARMED : [], ...omitted.map((name) => `--exclude=/${name}`)];
     this.#onProgress = onProgress;
   }
@@ -89,15 +98,15 @@ export class LiveCopy implements StagedCopy {
 
   /** Copies all files. Syncs them, which would otherwise be left to {@linkcode finish}. */
   async begin(signal: AbortSignal): Promise<void> {
-    await this.#copyAll({ accepted: WHILE_WRITTEN, signal });
-    await syncFileSystem(this.#root, signal);
+    await this.#copyWhileWritten(signal);
+    await this.#syncTarget(signal);
   }
 
   /** Copies what has changed meanwhile, and begins to note further changes. */
   async catchUp(signal: AbortSignal): Promise<void> {
     for (let left = LIVE_ATTEMPTS; left > 0 && this.#watch === undefined; left--) {
       this.#watch = new ChangeWatch(this.#source.outside);
-      if (!await this.#copyAll({ accepted: WHILE_WRITTEN, signal })) this[Symbol.dispose]();
+      if (!await this.#copyWhileWritten(signal)) this[Symbol.dispose]();
     }
     const overlays = [
       "find",
@@ -112,24 +121,32 @@ export class LiveCopy implements StagedCopy {
       "-quit",
     ];
     if ((await this.#run(overlays, { signal })).output !== "") this[Symbol.dispose]();
-    await syncFileSystem(this.#root, signal);
+    await this.#syncTarget(signal);
   }
 
   /**
    * Makes the target equal to the source, durably. Returns which files it has visited: all if there was no {@linkcode prepare}, if the
    * kernel has not reported every change, or if a changed file has hard links. A changed file is read whole, and written where it differs.
+   * After {@linkcode prepare}, it syncs only what it has changed, and so does not wait for the writes of other programs.
    */
   async finish(signal: AbortSignal): Promise<"changed" | "all"> {
     using watch = this.#watch;
     this.#watch = undefined;
+    // A disk image has no other writers, and one sync of it is faster than many.
+    const isShared = !this.#isInImage && await imageUsage(this.#target) === undefined;
+    const unsynced = this.#isSynced && isShared
+      ? new UnsyncedChanges(this.#target, { root: this.#root })
+      : undefined;
+    this.#isSynced = false;
     const changes = (await this.#innerMounts()).length === 0 ? await watch?.end() : undefined;
-    const isDone = changes !== undefined && await this.#copyChanges(changes, signal);
-    if (!isDone) {
-      await this.#copyAll({ signal });
+    const places = changes && await this.#copyChanges(changes, signal);
+    if (places === undefined) {
+      await this.#copyAll(passStart(), { signal });
       if (this.#changed.mayCreateNonRegular) await this.#rsync([], { signal });
     }
-    await syncFileSystem(this.#root, signal);
-    return isDone ? "changed" : "all";
+    if (unsynced === undefined) await syncFileSystem(this.#root, signal);
+    else await unsynced.sync(signal, places);
+    return places === undefined ? "all" : "changed";
   }
 
   [Symbol.dispose](): void {
@@ -137,12 +154,26 @@ export class LiveCopy implements StagedCopy {
     this.#watch = undefined;
   }
 
+  async #syncTarget(signal: AbortSignal): Promise<void> {
+    await syncFileSystem(this.#root, signal);
+    this.#isSynced = true;
+  }
+
+  /** Runs a pass over all files that another pass will follow. Returns like `#copyAll`. */
+  async #copyWhileWritten(signal: AbortSignal): Promise<boolean> {
+    this.#isSynced = false;
+    const start = passStart();
+    // Only the first write to a memory-mapped page updates the file's times. After the flush, the next write updates them again.
+    for (const path of [this.#source.outside, ...await this.#innerMounts()]) {
+      await syncFileSystem(path, signal);
+    }
+    return await this.#copyAll(start, { accepted: WHILE_WRITTEN, signal });
+  }
+
   /** Runs a pass like that of a move. Returns whether it has missed nothing but the changes during it. */
-  async #copyAll({ accepted, signal }: Run): Promise<boolean> {
-    const { outside, inside } = this.#source;
+  async #copyAll(start: PassStart, { accepted, signal }: Run): Promise<boolean> {
+    const { inside } = this.#source;
     const changed = this.#changed;
-    const start = { senderMs: Date.now(), askedMs: performance.now(), answeredMs: performance.now() };
-    for (const path of [outside, ...await this.#innerMounts()]) await syncFileSystem(path, signal);
     const { sinceMs } = changed;
     const list = listChanges(`${inside}/.`, {
       sinceMs,
@@ -160,11 +191,14 @@ export class LiveCopy implements StagedCopy {
     return [0, VANISHED].includes(code) && changed.isComplete;
   }
 
-  /** Copies only these changes. Returns false, and does nothing, if hard links tie them to other files, or an overlayfs may hide some. */
-  async #copyChanges(changes: Changes, signal: AbortSignal): Promise<boolean> {
+  /**
+   * Copies only these changes, and returns where the target has changed. Returns undefined, and does nothing, if hard links tie the
+   * changes to other files, or an overlayfs may hide some.
+   */
+  async #copyChanges(changes: Changes, signal: AbortSignal): Promise<ChangedPlaces | undefined> {
     const { inside } = this.#source;
     const target = this.#target;
-    if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return false;
+    if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return undefined;
     const skipped = new Set(changes.replaced.keys());
     // The parents of the other paths are directories on both sides, so none leads through a link.
     const isDue = (path: string): boolean =>
@@ -181,7 +215,7 @@ export class LiveCopy implements StagedCopy {
       paths: linked,
       signal,
     });
-    if (output !== "") return false;
+    if (output !== "") return undefined;
     await this.#run(["xargs", "--null", "rm", "--recursive", "--force", "--"], {
       paths: below(target, replaced),
       signal,
@@ -195,7 +229,7 @@ export class LiveCopy implements StagedCopy {
     await this.#rsync([], { paths: directories.map((path) => path || "."), signal });
     // rsync would visit all entries of the root.
     await this.#run(["touch", `--reference=${inside}`, target], { signal });
-    return true;
+    return { trees: copied, directories: [...new Set(["", ...directories, ...copied.map(parentOf)])] };
   }
 
   /** Returns the mount points of the other file systems that are copied. */
@@ -251,6 +285,10 @@ async function readProgress(
     const [, count] = /^.*\r *([1-9][\d,]*) +\d+%/s.exec(decoder.decode(chunk)) ?? [];
     if (count !== undefined) onBytes(Number(count.replaceAll(",", "")));
   }
+}
+
+function passStart(): PassStart {
+  return { senderMs: Date.now(), askedMs: performance.now(), answeredMs: performance.now() };
 }
 
 function latin1(path: string): string {

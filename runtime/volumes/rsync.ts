@@ -1,10 +1,11 @@
 import { Buffer } from "node:buffer";
 import { AbortScope } from "../lib/async.ts";
-import { runCommand } from "../lib/command.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { FileHelper } from "./file_helper.ts";
 import type { Access } from "./sandbox.ts";
+import { UnsyncedChanges } from "./sync_changes.ts";
 
 /** Options that sender and receiver must share. Each transferred file is verified by its digest. */
 const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
@@ -24,6 +25,8 @@ export const EXACT_COPY = [
   ...COMMON,
 ];
 const RECEIVER = ["--blocking-io", "--delete", ...EXACT_COPY];
+/** Options for both ends of a compressed transfer. rsync sends holes as zeros, which the fastest regular level of zstd removes. */
+const COMPRESSED = ["--compress-choice=zstd", "--compress-level=1"];
 
 /**
  * Command that the receiving rsync starts instead of a remote shell. It relays rsync's data through descriptors 3 and 4, the
@@ -55,29 +58,42 @@ export interface PassStream {
   send(data: AsyncIterable<Uint8Array>): Promise<void>;
 }
 
+/** What the receiver asks of the sender in one pass. */
+export interface PassRequest {
+  /** Time from which changes are listed, milliseconds since the epoch by the sender's clock; zero in the first pass. */
+  sinceMs: number;
+  /** Whether the workload has stopped. */
+  isFinal: boolean;
+  /** Whether the files are compressed. The rsync of both nodes must be able to; see {@linkcode requireRsync}. */
+  isCompressed: boolean;
+}
+
 /**
- * Asks the sender for a pass with the changes since `sinceMs`, which lasts until `signal` aborts. Yields once: the stream, and the
+ * Asks the sender for a pass, which lasts until `signal` aborts. Yields once: the stream, and the
  * sender's time before it called {@linkcode sendFiles}, in milliseconds since the epoch. Ends when the sender has finished.
  */
 export type OpenPass = (
-  sinceMs: number,
+  request: PassRequest,
   signal: AbortSignal,
 ) => AsyncIterable<{ stream: PassStream; startedAtMs: number }>;
 
-/** Throws `precondition` if rsync is not installed. */
-export async function requireRsync(): Promise<void> {
-  await runCommand({ program: "rsync", args: ["--version"], timeoutMs: VERSION_MS });
+/** Returns whether this node's rsync can compress a transfer. Throws `precondition` if rsync is not installed. */
+export async function requireRsync(run: RunCommand = runCommand): Promise<{ canCompress: boolean }> {
+  const { stdout } = await run({ program: "rsync", args: ["--version"], timeoutMs: VERSION_MS });
+  return { canCompress: /\bzstd\b/.test(stdout) };
 }
 
 /** Sends one pass to a {@linkcode FileReceiver} on another node: the list of changes since `sinceMs`, then the files. */
 export async function sendFiles(
   path: string,
   peer: PassStream,
-  { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
+  { sinceMs, isFinal, isCompressed, signal }: PassRequest & { signal: AbortSignal },
 ): Promise<void> {
   // Only the first write to a memory-mapped page updates the file's times. After the flush, the next write updates them again.
-  await syncFileSystem(path, signal);
-  await using process = new FileHelper("rsync", [...SENDER, ".", `${path}/`], { readable: [path], signal });
+  // No write follows the final pass, in which the flush would only make the stopped workload wait for other programs.
+  if (!isFinal) await syncFileSystem(path, signal);
+  const args = [...SENDER, ...isCompressed ? COMPRESSED : [], ".", `${path}/`];
+  await using process = new FileHelper("rsync", args, { readable: [path], signal });
   void process.feed(peer.data());
   await peer.send(async function* () {
     yield* listChanges(path, { sinceMs, signal });
@@ -93,13 +109,17 @@ export async function sendFiles(
 export class FileReceiver {
   readonly #path: string;
   readonly #open: OpenPass;
+  readonly #isCompressed: boolean;
   readonly #changes = new ChangedFiles();
   /** Whether the changes of the current pass are marked in the copy. Only then can another pass continue after a failure. */
   #isMarked = false;
+  /** Whether the whole copy is on the disk. */
+  #isSynced = false;
 
-  constructor(path: string, open: OpenPass) {
+  constructor(path: string, open: OpenPass, { isCompressed = false } = {}) {
     this.#path = path;
     this.#open = open;
+    this.#isCompressed = isCompressed;
   }
 
   /**
@@ -107,15 +127,26 @@ export class FileReceiver {
    * returns only when the copy is on the disk. After a failure, a new receiver must continue.
    */
   async receive({ isFinal, signal }: { isFinal: boolean; signal: AbortSignal }): Promise<void> {
-    if (!isFinal) {
-      for (let left = LIVE_ATTEMPTS - 1;; left--) {
-        if (await this.#attempt("live", { canRepeat: left > 0, signal })) return;
-      }
+    const unsynced = isFinal && this.#isSynced ? new UnsyncedChanges(this.#path) : undefined;
+    this.#isSynced = false;
+    if (isFinal) await this.#receiveFinal(signal);
+    else await this.#receiveLive(signal);
+    // Each pass while the workload runs is synced whole, so that the final pass has only its own changes to sync.
+    if (unsynced === undefined) await syncFileSystem(this.#path, signal);
+    else await unsynced.sync(signal);
+    this.#isSynced = true;
+  }
+
+  async #receiveLive(signal: AbortSignal): Promise<void> {
+    for (let left = LIVE_ATTEMPTS - 1;; left--) {
+      if (await this.#attempt("live", { canRepeat: left > 0, signal })) return;
     }
+  }
+
+  async #receiveFinal(signal: AbortSignal): Promise<void> {
     await this.#attempt("final", { signal });
     // New directories and special files inherit their parent's default ACL, which rsync removes only when it finds them again.
     if (this.#changes.mayCreateNonRegular) await this.#attempt("attributes", { signal });
-    await syncFileSystem(this.#path, signal);
   }
 
   /** Runs rsync once. Returns false if the pass has broken off and may be repeated. */
@@ -124,7 +155,8 @@ export class FileReceiver {
     { canRepeat = false, signal }: { canRepeat?: boolean; signal: AbortSignal },
   ): Promise<boolean> {
     this.#isMarked = false;
-    const args = ["-c", RECEIVE, "sh", ...RECEIVER, "--rsh", RELAY, "source:/", `${this.#path}/`];
+    const options = [...RECEIVER, ...this.#isCompressed ? COMPRESSED : []];
+    const args = ["-c", RECEIVE, "sh", ...options, "--rsh", RELAY, "source:/", `${this.#path}/`];
     const done = new AbortController();
     using scope = new AbortScope([signal, done.signal]);
     await using process = new FileHelper("sh", args, { writable: [this.#path], signal });
@@ -148,7 +180,12 @@ export class FileReceiver {
     signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
     const askedMs = performance.now();
-    for await (const { stream, startedAtMs: senderMs } of this.#open(this.#changes.sinceMs, signal)) {
+    const request = {
+      sinceMs: this.#changes.sinceMs,
+      isFinal: pass !== "live",
+      isCompressed: this.#isCompressed,
+    };
+    for await (const { stream, startedAtMs: senderMs } of this.#open(request, signal)) {
       stream.send(output).catch(() => {}); // the process reports it
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });

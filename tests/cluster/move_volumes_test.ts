@@ -129,6 +129,9 @@ async function fill(data: string): Promise<void> {
   await Deno.link(`${data}/table/1`, `${data}/table/2`);
   await Deno.symlink("/etc/passwd", `${data}/link`);
   await Deno.writeTextFile(`${data}/log`, "");
+  // With this hole the volume is sent compressed, unlike the anonymous one.
+  await Deno.writeTextFile(`${data}/sparse`, "record");
+  await Deno.truncate(`${data}/sparse`, 1 << 20);
   await Deno.writeTextFile(`${data}/mapped`, "n0-0000");
   const later = new Date(Date.now() + 3_600_000);
   await Deno.utime(`${data}/mapped`, later, later);

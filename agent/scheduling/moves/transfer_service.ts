@@ -3,7 +3,7 @@ import type { TransferService } from "../../../proto/gen/hypercore/v1/transfer_p
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isDirectory } from "../../../runtime/lib/files.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { hasLargeHoles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { requireRsync, sendFiles } from "../../../runtime/volumes/rsync.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { Command } from "../../trust/beacon/signed_command.ts";
@@ -59,7 +59,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       }
       return { volumes: await describeVolumes(names, { manager, volumes, signal }) };
     },
-    async *read({ id, companionIds, volume, sinceMs }, { signal }) {
+    async *read({ id, companionIds, volume, sinceMs, isFinal, isCompressed }, { signal }) {
       using _slot = slots.take();
       const isUnused = id === "" && volumes.copies.reserved.get(volume) === BEING_SENT;
       const names = isUnused ? [volume] : await movedVolumes(options, { id, companionIds });
@@ -71,7 +71,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       const { ticket, certificate, opened } = expected;
       yield { startedAtMs, ticket, certificate };
       const stream = await opened;
-      await sendFiles(path, stream, { sinceMs: Number(sinceMs), signal });
+      await sendFiles(path, stream, { sinceMs: Number(sinceMs), isFinal, isCompressed, signal });
       await stream.end();
     },
     async hold({ id, generation, leaseMs, companionIds, volumes: copied }, context) {
@@ -120,13 +120,15 @@ export async function describeVolumes(
   { manager, volumes, signal }: Pick<TransferServiceOptions, "manager" | "volumes"> & { signal: AbortSignal },
 ) {
   const found = await pathsOf(manager, names);
-  if (found.some(({ path }) => path !== undefined)) await requireRsync();
-  return await Promise.all(found.map(async ({ path, ...volume }) => ({
-    ...volume,
-    ...await volumes.handover.describe(volume.name, signal),
-    sizeBytes: BigInt(path === undefined ? 0 : await volumeSize(path, signal)),
-    isMirrored: path === undefined,
-  })));
+  const canCompress = found.some(({ path }) => path !== undefined) && (await requireRsync()).canCompress;
+  return await Promise.all(found.map(async ({ path, ...volume }) => {
+    const described = { ...volume, ...await volumes.handover.describe(volume.name, signal) };
+    if (path === undefined) return { ...described, sizeBytes: 0n, isMirrored: true };
+    const sizeBytes = await volumeSize(path, signal);
+    // Other volumes are sent as they are: that saves CPU time, and the bytes on the wire show the progress.
+    const offersCompression = canCompress && await hasLargeHoles(path, { sizeBytes, signal });
+    return { ...described, sizeBytes: BigInt(sizeBytes), isMirrored: false, offersCompression };
+  }));
 }
 
 /**

@@ -4,7 +4,7 @@ import { type TransferredVolume, TransferService } from "../../../proto/gen/hype
 import type { Images } from "../../storage/images/images.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { counted, type OnProgress } from "../../../runtime/lib/progress.ts";
-import { FileReceiver, requireRsync } from "../../../runtime/volumes/rsync.ts";
+import { FileReceiver, type OpenPass, requireRsync } from "../../../runtime/volumes/rsync.ts";
 import type { BackupCustody } from "../../storage/backups/backup_custody.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -205,20 +205,29 @@ export class VolumeReceiver implements IncomingVolumes {
 
   /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
   async #copier(
-    { name, sizeBytes }: TransferredVolume,
+    { name, sizeBytes, offersCompression }: TransferredVolume,
     { id, companions, from, source }: ReceiveOptions & { source: Client<typeof TransferService> },
   ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
     const { network, volumes: { taken, operations } } = this.#options;
     let onProgress: OnProgress;
-    let totalBytes = Number(sizeBytes);
-    const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
-      const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
+    const isCompressed = offersCompression && (await requireRsync()).canCompress;
+    // The progress counts the bytes on the wire, whose total is unknown if they are compressed.
+    let totalBytes = isCompressed ? 0 : Number(sizeBytes);
+    const open: OpenPass = async function* ({ sinceMs, ...pass }, signal) {
+      const request = {
+        ...pass,
+        id,
+        companionIds: idsOf(companions),
+        volume: name,
+        sinceMs: BigInt(sinceMs),
+      };
       for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {
         using stream = await network.streams.open(from, ticket, signal);
         const data = () => counted(stream.data(), onProgress);
         yield { stream: { data, send: (output) => stream.send(output) }, startedAtMs: Number(startedAtMs) };
       }
-    });
+    };
+    const receiver = new FileReceiver(await taken.begin(name), open, { isCompressed });
     return async ({ isFinal, signal = new AbortController().signal }) => {
       using operation = operations.begin(name, { kind: "move", totalBytes });
       onProgress = operation.report;

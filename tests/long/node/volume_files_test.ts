@@ -5,16 +5,15 @@ import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";
 import { MIN_SPARSE_BYTES } from "../../../runtime/volumes/holes.ts";
 import { LiveCopy } from "../../../runtime/volumes/live_copy.ts";
-import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../../runtime/volumes/rsync.ts";
+import { FileReceiver } from "../../../runtime/volumes/rsync.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { TestDisk } from "../../support/disk.ts";
+import { sender } from "../../support/local_transfer.ts";
 import { assertSameTree, type FileFacts, RandomFiles, type Tree } from "../../support/random_files.ts";
 
 const { signal } = new AbortController();
 /** First and last seed, from `HYPERCORE_SEEDS=FIRST-LAST` or `HYPERCORE_SEEDS=SEED`. */
 const SEEDS = Deno.env.get("HYPERCORE_SEEDS")?.split("-").map(Number);
-/** Time by which a receiver asks for changes before the start of the last pass, milliseconds. */
-const MARGIN_MS = 2_000;
 
 interface Scene {
   seed: number;
@@ -52,31 +51,13 @@ async function created({ files, target }: Scene, fill: (dir: string) => Promise<
   return await files.describe(store.dataPath("pg"));
 }
 
-/** Sends `dir/data` through streams in memory. */
-function sender(dir: string): OpenPass {
-  return async function* (sinceMs, signal) {
-    // The file system's own time, without the margin: otherwise all files of a short test would count as changed.
-    await Deno.writeTextFile(`${dir}/clock`, "now");
-    const startedAtMs = (await Deno.stat(`${dir}/clock`)).mtime!.getTime() + MARGIN_MS - 1;
-    const [there, back] = [new TransformStream<Uint8Array>(), new TransformStream<Uint8Array>()];
-    const end = (input: ReadableStream<Uint8Array>, output: WritableStream<Uint8Array>): PassStream => ({
-      data: () => input,
-      send: (data) => ReadableStream.from(data).pipeTo(output),
-    });
-    const sent = sendFiles(`${dir}/data`, end(back.readable, there.writable), { sinceMs, signal });
-    sent.catch(() => {}); // awaited below
-    yield { stream: end(there.readable, back.writable), startedAtMs };
-    await sent;
-  };
-}
-
 seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4, 24], async (scene) => {
   const { dir, files, seed, target } = scene;
   const copy = `${target.path}/copy`;
   await Deno.mkdir(copy);
   // The second move finds the copy of the first, as after a failure.
   for (let move = 1; move <= 2; move++) {
-    const receiver = new FileReceiver(copy, sender(dir));
+    const receiver = new FileReceiver(copy, sender(dir), { isCompressed: (seed + move) % 2 === 0 });
     for (let pass = 0; pass <= seed % 3; pass++) {
       if (seed % 2 === 0) await files.keepChanging();
       await receiver.receive({ isFinal: false, signal });
@@ -107,6 +88,8 @@ seeded("a conversion copies files exactly, however they change meanwhile", [1, 2
       await writer.change(8);
     }
     visits.add(await copy.finish(signal));
+    scene.target.cutPower();
+    await scene.target.restorePower();
     assertSameTree(await files.describe(target), await files.describe());
   }
   assert(visits.has("changed"));
@@ -142,9 +125,9 @@ seeded("a pass that breaks off while the workload runs is repeated", [1], async 
   // The files of some seeds are too small to reach the break.
   await Deno.writeFile(`${files.path}/large`, crypto.getRandomValues(new Uint8Array(60_000)));
   let passes = 0;
-  const receiver = new FileReceiver(copy, async function* (sinceMs, signal) {
+  const receiver = new FileReceiver(copy, async function* (request, signal) {
     const isBroken = ++passes === 1;
-    for await (const { stream, startedAtMs } of sender(dir)(sinceMs, signal)) {
+    for await (const { stream, startedAtMs } of sender(dir)(request, signal)) {
       const data = async function* () {
         let bytes = 0;
         for await (const part of stream.data()) {
