@@ -104,6 +104,7 @@ export class SiteMachines implements AsyncDisposable {
     const { code, out, err } = await this.run(`echo y | script -qec '${UP}' /dev/null`);
     console.log((out + err).replaceAll(/^.*reading \d.*\r?\n/gm, ""));
     assert.equal(code, 0, out + err);
+    assert.match(out, /The site will be down for about 5 seconds.*\[y\/N\]/s);
     assert.equal(out.match(/\[y\/N\]/g)?.length, 1);
     assert.equal(await this.docker.ok("ps", "--quiet"), "");
     assert.equal(await readFile(), compose);

@@ -12,6 +12,7 @@ import { barrierOf, blockDuringMove } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "./containers.ts";
 import type { DockerContainer } from "./engine.ts";
+import { holdRoots } from "./held_roots.ts";
 import { takeImage } from "./images.ts";
 import { actionOf } from "./mod.ts";
 import { unblockCommands } from "./network_barrier.ts";
@@ -54,8 +55,14 @@ export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt)
   }
 }
 
-/** Stops Docker's projects, the last one first. Stops none if a plan no longer holds, since the question and the copies take time. */
-export async function stopDocker(all: readonly (Moving & Attempt)[], interrupt: Interrupt): Promise<void> {
+/**
+ * Stops Docker's projects, the last one first. Stops none if a plan no longer holds, since the question and the copies take time. Adds
+ * to `afterDowntime` the part of the stop that can wait until the site is up again.
+ */
+export async function stopDocker(
+  all: readonly (Moving & Attempt)[],
+  { interrupt, afterDowntime }: { interrupt: Interrupt; afterDowntime: AsyncDisposableStack },
+): Promise<void> {
   const failure = (moving: Moving) => ({ message }: Error): never => {
     const action = actionOf(moving);
     throw interrupt.error(
@@ -67,6 +74,8 @@ export async function stopDocker(all: readonly (Moving & Attempt)[], interrupt: 
   for (const moving of all) {
     checked.push({ moving, containers: await unchangedContainers(moving).catch(failure(moving)) });
   }
+  const proxies = all.flatMap(({ move }) => move.proxies);
+  afterDowntime.use(await holdRoots([...checked, ...proxies].flatMap(({ containers }) => containers)));
   for (const { moving, containers } of checked.reverse()) {
     await stopContainers(moving, { containers, signal: interrupt.signal }).catch(failure(moving));
   }

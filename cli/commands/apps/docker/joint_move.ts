@@ -15,6 +15,8 @@ import type { Deployment, ProjectSource } from "../deployment.ts";
 import { pathsOf } from "../mounts/covering.ts";
 import type { Planned } from "../planned.ts";
 import type { Paragraph } from "../question.ts";
+import { isRootOnNode } from "../mounts/root.ts";
+import { forecastDowntime, type MigratingProject } from "./downtime.ts";
 import type { DockerState } from "./engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
@@ -83,12 +85,21 @@ export async function planJointMove(
   checkSharedVolumes(plans, { ...command, docker: found.docker });
   const cuts = planCuts(plans, { ...command, all, docker: found.docker });
   const reachability = await planReachability(plans, { ...command, all, networks, docker: found.docker });
+  const downtime = forecastDowntime(plans.map(migratingProject));
   const final = plans.at(-1)!;
   return plans.with(-1, {
     ...final,
-    paragraphs: [...final.paragraphs, cuts.paragraph, reachability.paragraph],
-    json: { ...final.json, ...cuts.json, ...reachability.json },
+    paragraphs: [...final.paragraphs, cuts.paragraph, reachability.paragraph, ...downtime.paragraphs],
+    json: { ...final.json, ...cuts.json, ...reachability.json, ...downtime.json },
   });
+}
+
+/** Predicts which volumes `planTransfers` will copy directly. */
+function migratingProject(plan: Planned): MigratingProject {
+  const project = { ...plan.move!, directories: plan.cover.folders };
+  if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
+  if (plan.known.isOnlyNode) return { ...project, copiedEarly: "all" };
+  return { ...project, copiedEarly: plan.project.application.home === undefined ? "none" : "staying" };
 }
 
 /** Returns a deployment that knows the covered folders and shared volumes of `earlier` ones, as the cluster will report them. */

@@ -48,7 +48,8 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
     for (const each of plans) allowed.defer(await allowPaths(each.mounts.allowances, each));
     const checked = await checkAll(attempts);
     for (const each of plans) await createPaths(each.mounts.missing, each);
-    await fillVolumes(checked, copyLocks);
+    await using afterDowntime = new AsyncDisposableStack();
+    await fillVolumes(checked, { copyLocks, afterDowntime });
     // From here on, replicas that need them may outlast a failure.
     allowed.move();
     for (const each of plans) await recordProjectFolder(each);

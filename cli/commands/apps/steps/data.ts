@@ -25,8 +25,14 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
   return all;
 }
 
-/** Copies the data while it is in use, stops what writes it, and completes the volumes. Adds to `copyLocks` what the rollout must still hold. */
-export async function fillVolumes(all: readonly Checked[], copyLocks: DisposableStack): Promise<void> {
+/**
+ * Copies the data while it is in use, stops what writes it, and completes the volumes. Adds to `copyLocks` what the rollout must still
+ * hold, and to `afterDowntime` what must be released after the rollout, and before Docker starts again.
+ */
+export async function fillVolumes(
+  all: readonly Checked[],
+  { copyLocks, afterDowntime }: { copyLocks: DisposableStack; afterDowntime: AsyncDisposableStack },
+): Promise<void> {
   if (all.length === 0) return;
   using interrupt = untilInterrupted(all[0].io);
   const moves = all.filter(isMoving);
@@ -38,7 +44,7 @@ export async function fillVolumes(all: readonly Checked[], copyLocks: Disposable
   for (const each of moves) await takeImages(each, interrupt);
   for (const [at, copier] of copiers.entries()) await copier.begin(all[at].transfers);
   for (const copier of copiers) await copier.catchUp();
-  await stopDocker(moves, interrupt);
+  await stopDocker(moves, { interrupt, afterDowntime });
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
   for (const each of all) await fillPaths(each.mounts.unfilled, { ...each, interrupt });

@@ -1,0 +1,55 @@
+/** The forecast of how long a migration from Docker interrupts the services. */
+
+import { stayingServices } from "../../../../agent/scheduling/apps/home/staying_services.ts";
+import { formatBytes, formatLines } from "../../../output/mod.ts";
+import type { Paragraph } from "../question.ts";
+import type { MovePlan } from "./plan.ts";
+
+/** Time for the last changes and the rollout, seconds; see "Moving in from Docker" in docs/development/benchmarks.md. */
+const SWITCH_SECONDS = 5;
+/** Assumed speed of a copy with many small files, bytes per second. */
+const COPY_BYTES_PER_SECOND = 20 << 20;
+
+/** One of the projects that migrate together. */
+export interface MigratingProject extends Pick<MovePlan, "application" | "project"> {
+  copies: readonly Pick<MovePlan["copies"][number], "service" | "sizeBytes">[];
+  /** Directories that become volumes. */
+  directories: readonly { sizeBytes: number }[];
+  /** The services whose volumes are sure to be copied while Docker runs: all, those that stay on their home node, or none. */
+  copiedEarly: "all" | "staying" | "none";
+}
+
+/** Returns what the forecast adds to the plan, and to the result of `--json`. Adds nothing if Docker runs none of the projects. */
+export function forecastDowntime(
+  projects: readonly MigratingProject[],
+): { paragraphs: Paragraph[]; json: { downtimeSeconds?: number } } {
+  const isRunning = projects.some(({ project }) => project.containers.some(({ State }) => State.Running));
+  if (!isRunning) return { paragraphs: [], json: {} };
+  const bytes = projects.flatMap(copiedAfterStop).reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+  const copySeconds = Math.round(bytes / COPY_BYTES_PER_SECOND);
+  const seconds = SWITCH_SECONDS + copySeconds;
+  const duration = seconds < 120 ? `${seconds} seconds` : `${Math.round(seconds / 60)} minutes`;
+  const lines = [
+    `The site will be down for about ${duration}, plus the time that its services take to stop and to start.`,
+  ];
+  if (copySeconds > 0) {
+    const speed = `${formatBytes(COPY_BYTES_PER_SECOND)}/s`;
+    lines.push(
+      `  This assumes that ${formatBytes(bytes)} are copied after the stop, at ${speed}.`,
+      "  Data is copied before the stop only if root runs this command on the node that gets the data.",
+    );
+  }
+  return {
+    paragraphs: [{ text: formatLines(lines), needsConsent: false }],
+    json: { downtimeSeconds: seconds },
+  };
+}
+
+function copiedAfterStop(
+  { application, copies, directories, copiedEarly }: MigratingProject,
+): { sizeBytes: number }[] {
+  if (copiedEarly === "all") return [];
+  if (copiedEarly === "none") return [...copies, ...directories];
+  const staying = stayingServices(application.services, { node: "", isMovedIn: true });
+  return copies.filter(({ service }) => !staying.some(({ name }) => name === service.name));
+}

@@ -1,0 +1,36 @@
+import type { DockerContainer } from "./engine.ts";
+
+/** Perl script that opens the directories in its arguments, closes its output, and exits at the end of its input. */
+const HOLD =
+  "for $path (@ARGV) { push @held, $directory if opendir $directory, $path; undef $directory } close STDOUT; <STDIN>";
+
+/**
+ * Keeps the root file systems of Docker's running containers open until the disposal, which waits for their release.
+ *
+ * When the last user of an overlayfs is gone, the kernel syncs the whole file system below it. `docker stop` would wait for that, and so
+ * for the writes of all other programs, while the site is down. The open directory postpones the sync. It belongs to the container's own
+ * mount, so Docker can still unmount. Skips the containers that this user cannot open, which then only stop more slowly.
+ */
+export async function holdRoots(
+  containers: readonly Pick<DockerContainer, "State">[],
+): Promise<AsyncDisposable> {
+  const roots = containers.flatMap(({ State }) =>
+    State.Running && State.Pid ? `/proc/${State.Pid}/root` : []
+  );
+  const stack = new AsyncDisposableStack();
+  if (roots.length === 0) return stack;
+  let child: Deno.ChildProcess;
+  try {
+    // In another process, because closing the directory blocks until the sync is complete.
+    const args = ["-e", HOLD, "--", ...roots];
+    child = new Deno.Command("perl", { args, stdin: "piped", stdout: "piped", stderr: "null" }).spawn();
+  } catch {
+    return stack; // a machine that is not a node may lack Perl
+  }
+  stack.defer(async () => {
+    await child.stdin.close();
+    await child.status;
+  });
+  await new Response(child.stdout).text();
+  return stack;
+}
