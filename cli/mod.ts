@@ -9,7 +9,7 @@ import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { programOf } from "./commands/program.ts";
 import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
-import { meantCommand } from "./commands/spellings.ts";
+import { currentSpelling, meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { displayOf } from "./options/display.ts";
@@ -41,6 +41,13 @@ export async function run(args: readonly string[], given: Io): Promise<number> {
     Object.assign(io, displayOf({ ...root.opts(), ...command.opts() }));
     return applySettings(command, { io, wholeProgram });
   });
+  program.commands.find((command) => command.name() === "backup")?.hook(
+    "preSubcommand",
+    async (_, subcommand) => {
+      const { rejectAmbiguousName } = await import("./commands/backup/ambiguity.ts");
+      await rejectAmbiguousName(subcommand, io);
+    },
+  );
   configure(program, pending, io);
   try {
     await program.parseAsync([...args], { from: "user" });
@@ -99,7 +106,8 @@ function usageError(text: string, parent: CommandUnknownOpts): string {
   const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;
   const command = UNKNOWN_COMMAND.exec(error)?.[1];
   const reason = command === undefined ? error : `unknown command "${command}"`;
-  const name = (command && meantCommand(parent, command)) ?? similar?.replace(/, (?=[^,]*$)/, " or ");
+  const suggestions = similar?.split(", ").map((name) => currentSpelling(parent, name)).join(", ");
+  const name = (command && meantCommand(parent, command)) ?? suggestions?.replace(/, (?=[^,]*$)/, " or ");
   const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
   return `hypercore: ${reason}${hint}\n`;
 }

@@ -38,7 +38,7 @@ Deno.test("invalid input exits with 2 and one line that names flag and value", a
       [["agent", "--join", "hcj_short@n1"], /--join.*the join token is not complete/],
       [["join-token", "create", "--uses", "0"], /--uses.*"0" is not a whole number from 1/],
       [["join-token", "create", "--ttl", "1ms"], /--ttl.*not between 1000ms and/],
-      [["agent", "--join", "TOKEN@n1"], /--join.*"hypercore join-token create"/],
+      [["agent", "--join", "TOKEN@n1"], /--join.*"hypercore node join-token create"/],
       [["install", "--dry-run", "--prefix", "usr"], /--prefix: "usr" must be an absolute path/],
       [["agent", "--encrypt", "!"], /--encrypt: the gossip key is not base64/],
       [["agent", "--tag", "hc=2"], /--tag: "hc" is reserved for the agent/],

@@ -148,7 +148,7 @@ function authenticate(
   if (!isSuspended?.(bearer)) {
     return { kind: "wrong-token", reason: "Cannot accept the API token: this agent does not know it" };
   }
-  const remedy = 'on any node, root can run "hypercore members review" and confirm it';
+  const remedy = 'on any node, root can run "hypercore node review" and confirm it';
   return {
     kind: "suspended",
     reason: `Cannot accept the API token: it is suspended, because a revoked node created it; ${remedy}`,

@@ -204,7 +204,7 @@ export function sayHowToJoin(
   }
   if (isEncrypted && isNew) {
     log.info("created a cluster; to add a node, run this command", {
-      command: "hypercore join-token create",
+      command: "hypercore node join-token create",
     });
   }
 }

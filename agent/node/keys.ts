@@ -74,7 +74,7 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   if (cluster.joins.length > 0) {
     throw new Error(
       `Cannot join "${cluster.joins[0]}": this node is not a member yet; ` +
-        `run "hypercore join-token create" on a member, and start this agent with the line it prints; ` +
+        `run "hypercore node join-token create" on a member, and start this agent with the line it prints; ` +
         "--insecure joins a cluster without keys",
     );
   }

@@ -223,7 +223,7 @@ function callReason(error: ConnectError, api: Api): string {
     return `${api.address} does not use TLS; --api http://${api.address} sends the token unencrypted`;
   }
   if (/self-signed certificate|unable to verify/i.test(text)) {
-    return `the certificate of ${api.address} is not trusted; give --api-pin, which "hypercore info" prints there, ` +
+    return `the certificate of ${api.address} is not trusted; give --api-pin, which "hypercore node info" prints there, ` +
       "or --api-ca";
   }
   switch (error.code) {

@@ -1,5 +1,6 @@
 import type { Command, CommandUnknownOpts } from "@commander-js/extra-typings";
 import { shellWord } from "../../runtime/lib/text.ts";
+import { currentSpelling } from "./spellings.ts";
 
 /** Shells with a completion script. */
 export type Shell = "bash" | "zsh" | "fish";
@@ -45,9 +46,11 @@ export function completionScript(program: Command, shell: Shell): string {
 
 function collect(command: Command | CommandUnknownOpts, path: string[] = []): Entry[] {
   const children = command.createHelp().visibleCommands(command);
+  // An old spelling is not proposed, but its arguments are completed.
+  const proposed = children.filter((child) => currentSpelling(command, child.name()) === child.name());
   const entry: Entry = {
     path: path.join(" "),
-    commands: children.flatMap((child) =>
+    commands: proposed.flatMap((child) =>
       [child.name(), ...child.aliases()].map((name) => ({ name, description: child.description() }))
     ),
     kind: kindOf(command.registeredArguments[0]?.name()),

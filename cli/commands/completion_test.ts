@@ -29,7 +29,13 @@ Deno.test("bash proposes commands, flags and the names that a command takes", as
     "hypercore spawn --im": "--image-ref --image",
     "hypercore stop w": "web web-2",
     "hypercore rm ": "db web web-2",
+    "hypercore node dr": "drain",
+    "hypercore node drain n": "n1 n2",
     "hypercore drain n": "n1 n2",
+    "hypercore dr": "",
+    "hypercore backup s": "shop",
+    "hypercore backup res": "restore",
+    "hypercore backup restore s": "shop",
     "hypercore move web --to n": "n1 n2",
     "hypercore rollback s": "shop",
     "hypercore run app:": "1 2",
@@ -61,7 +67,7 @@ for (const [shell, typist] of Object.entries(TYPISTS)) {
     await Deno.writeTextFile(`${dir}/${basename(file.path)}`, file.text);
     await Deno.writeTextFile(`${dir}/script`, (await runCli(["completion", shell])).out);
     await Deno.writeTextFile(`${dir}/hypercore`, program, { mode: 0o755 });
-    const lines = ["memb", "image loa", "logs --foll", "stop w"].map((text) => `hypercore ${text}`);
+    const lines = ["node unc", "image loa", "logs --foll", "stop w"].map((text) => `hypercore ${text}`);
     const env = ["-i", "-C", dir, `HOME=${dir}`, `PATH=${dir}:/usr/bin:/bin`];
     const { stderr } = await runCommand({
       program: "env",
@@ -69,7 +75,10 @@ for (const [shell, typist] of Object.entries(TYPISTS)) {
       timeoutMs: DEADLINE_MS,
     });
     assert.equal(stderr, "");
-    assert.equal(await Deno.readTextFile(`${dir}/called`), "members\nimage load\nlogs --follow\nstop web\n");
+    assert.equal(
+      await Deno.readTextFile(`${dir}/called`),
+      "node uncordon\nimage load\nlogs --follow\nstop web\n",
+    );
   });
 }
 

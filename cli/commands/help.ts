@@ -1,13 +1,14 @@
 import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@commander-js/extra-typings";
+import { MOVED_COMMANDS } from "./spellings.ts";
 
 /** The program's commands by heading, in the order of `--help`. */
 const COMMAND_GROUPS = {
   "Everyday:": "up deploy ps logs exec run restart stop start down pull build config apps dashboard",
   "Applications and workloads:":
     "spawn list scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
-  "Data:": "volume backup backups restore acknowledge offsite recover secret image login logout",
-  "Cluster:": "check members info join-token join leave cordon uncordon drain node settings webhook gossip",
-  "Access and trust:": "context token certificates audit policy proof attest identity beacon",
+  "Data:": "volume backup secret image login logout",
+  "Cluster:": "check node settings webhook gossip",
+  "Access and trust:": "context token certificates audit policy proof beacon",
   "This machine:": "install upgrade uninstall agent completion version help",
 };
 const CONNECTION_FLAGS = [
@@ -55,7 +56,8 @@ export const HELP: HelpConfiguration = {
       : has("deploy")
       ? Object.entries(COMMAND_GROUPS).map(([heading, names]) => [heading, names.split(" ")])
       : [];
-    const others = items.filter((item) => !groups.some(([, names]) => names.includes(item.name())));
+    const others = items.filter((item) => !groups.some(([, names]) => names.includes(item.name())))
+      .filter((item) => !(has("deploy") && MOVED_COMMANDS.has(item.name())));
     return new Map([
       ...groups.map(([heading, names]) =>
         [heading, names.flatMap((name) => items.filter((item) => item.name() === name))] as const

@@ -19,7 +19,7 @@ import { onlyFlag } from "../options/settings.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
 import { addRunningWorkloadCommands, addWorkloadCommands } from "./workloads/mod.ts";
 import { exitCode, type Finish } from "../exit.ts";
-import { addOffsiteCommands } from "./offsite/mod.ts";
+import { addBackupCommands } from "./backup/mod.ts";
 import { addSecretCommands } from "./secrets/mod.ts";
 import { addSettingsCommands } from "./settings/mod.ts";
 import { addTrustCommands } from "./trust/mod.ts";
@@ -54,7 +54,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addTrustCommands(program, io, finish);
   addAccessCommands(program, io, finish);
   addVolumeCommands(program, io, finish);
-  addOffsiteCommands(program, io, finish);
+  addBackupCommands(program, io, finish);
   addSettingsCommands(program, io, finish);
   addWebhookCommands(program, io, finish);
   addSecretCommands(program, io, finish);

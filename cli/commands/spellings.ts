@@ -12,6 +12,20 @@ const FLAG_ALIASES = new Map([
   ["--no-tty", "no-TTY"],
 ]);
 
+/** Today's spelling of each top-level command of version 0.4.0 that is now a subcommand. The old one works, but is not shown. */
+export const MOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ["members", "node list"],
+  ...["info", "cordon", "uncordon", "drain", "join", "leave", "join-token", "identity", "attest"]
+    .map((name) => [name, `node ${name}`] as const),
+  ["backups", "backup list"],
+  ...["restore", "acknowledge", "offsite", "recover"].map((name) => [name, `backup ${name}`] as const),
+]);
+
+/** Returns today's spelling of the subcommand `name` of `parent`. */
+export function currentSpelling(parent: Pick<CommandUnknownOpts, "parent">, name: string): string {
+  return parent.parent === null ? MOVED_COMMANDS.get(name) ?? name : name;
+}
+
 /** Gives all commands and flags of a tree their second spellings, so that these work everywhere. */
 export function addSpellings(command: CommandUnknownOpts): void {
   const alias = COMMAND_ALIASES.get(command.name());
@@ -39,11 +53,9 @@ const OTHER_NAMES = new Map(Object.entries({
   "event": "events, or gossip event",
   "get": "list",
   "load": "image load",
-  "node list": "members",
-  "node ls": "members",
-  "nodes": "members",
+  "nodes": "node list",
   "rmi": "image rm",
-  "status": "info",
+  "status": "check",
   "volume create": "volume import (an empty volume is created when it is first mounted)",
   "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
   ...Object.fromEntries(

@@ -179,7 +179,7 @@ export function apiCaOption() {
 export function apiPinOption() {
   return parsed(
     "--api-pin <pin>",
-    "public key pin of the agent's certificate, as `info` on its node prints it",
+    "public key pin of the agent's certificate, as `node info` on its node prints it",
     (text) => {
       if (!isPin(text)) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
       return text;

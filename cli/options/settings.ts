@@ -53,14 +53,14 @@ export async function applySettings(
 
 /** Applies flags that stand before the subcommand, as in `members --api … revoke`. */
 function inheritFlags(command: CommandUnknownOpts): void {
-  const { parent } = command;
   // Those of the program select a project, and can mean something else for a command, as `--profile` does for `agent`.
-  if (parent?.parent === null) return;
-  for (const name of command.options.map((option) => option.attributeName())) {
-    if (command.getOptionValueSource(name) === "cli" || parent?.getOptionValueSource(name) !== "cli") {
-      continue;
+  for (let group = command.parent; group?.parent; group = group.parent) {
+    for (const name of command.options.map((option) => option.attributeName())) {
+      if (command.getOptionValueSource(name) === "cli" || group.getOptionValueSource(name) !== "cli") {
+        continue;
+      }
+      command.setOptionValueWithSource(name, group.getOptionValue(name), "cli");
     }
-    command.setOptionValueWithSource(name, parent.getOptionValue(name), "cli");
   }
 }
 

@@ -5,7 +5,7 @@ groups:
         expr: max(hypercore_members{status="failed"}) > 0
         for: 1m
         annotations:
-          summary: "{{ $value }} members failed; `hypercore members` says which"
+          summary: "{{ $value }} members failed; `hypercore node list` says which"
       - alert: HypercoreViewsDiffer
         expr: max(hypercore_members{status="alive"}) != min(hypercore_members{status="alive"})
         for: 2m

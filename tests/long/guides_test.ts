@@ -64,7 +64,7 @@ const TUTORIALS: Record<string, Tutorial> = {
     prints: { "curl ": /Welcome to nginx/ },
     after: "hypercore stop db; hypercore volume remove pgdata",
   },
-  "docs/guides/cluster.md": { omitted: /node add/, prints: { "members": /^n3 .* alive/m } },
+  "docs/guides/cluster.md": { omitted: /node add/, prints: { "node list": /^n3 .* alive/m } },
   "docs/guides/applications.md": {
     before: {
       "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml`,
@@ -78,7 +78,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/backups.md": {
     before: {
       "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}`,
-      "backups shop/web": BACK_UP_UPLOADS,
+      "backup list shop/web": BACK_UP_UPLOADS,
     },
     prints: { "volume restore": /old-data/ },
     after:
@@ -100,8 +100,8 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
   "docs/guides/postgresql.md": {
     before: {
-      "spawn": "hypercore cordon n3",
-      "create table": `hypercore uncordon n3; ${DATABASE_IS_UP}`,
+      "spawn": "hypercore node cordon n3",
+      "create table": `hypercore node uncordon n3; ${DATABASE_IS_UP}`,
       "move db": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
       "count(*)": DATABASE_IS_UP,
     },
@@ -111,7 +111,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/monitoring.md": { omitted: /check/, prints: { "info": /3 alive/ } },
   "docs/guides/maintenance.md": {
     before: {
-      "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3",
+      "move web": "hypercore node cordon n3; hypercore spawn nginx:1 --name web; hypercore node uncordon n3",
       "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,
     },
   },

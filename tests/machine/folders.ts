@@ -76,7 +76,7 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
       `${ADD_DISKS}; HYPERCORE_DATA_DIR=${DATA_DISK}/hypercore dpkg --install hypercore_*.deb; systemctl is-active ${UNIT}`,
     );
     // A single machine can only have offsite backups.
-    await machine.run("mkdir /var/offsite; hypercore offsite set /var/offsite");
+    await machine.run("mkdir /var/offsite; hypercore backup offsite set /var/offsite");
     // The agent bars bind mounts where it finds Docker.
     await machine.run("ln -s /bin/true /usr/local/bin/docker");
     for (const path of PATHS) {
@@ -99,7 +99,7 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
   });
 
   await step(t, "the package cannot be removed, and the node cannot leave", async () => {
-    for (const command of ["dpkg --purge hypercore", "hypercore leave"]) {
+    for (const command of ["dpkg --purge hypercore", "hypercore node leave"]) {
       await assert.rejects(machine.run(command), /has covered folders: .*--to-docker/);
     }
     await machine.run("systemctl is-active hypercore");

@@ -140,7 +140,7 @@ const STEPS: Record<string, Step> = {
       await machine.run("hypercore upgrade --binary /opt/hypercore/hypercore-next");
       await machine.until("the old proxy has ended", async () => !(await proxyPids(machine)).includes(old));
     });
-    assert.match(await machine.run("hypercore info"), /-next/);
+    assert.match(await machine.run("hypercore node info"), /-next/);
     await machine.page(8080);
     assert.deepEqual(await containerPids(machine), before);
   },

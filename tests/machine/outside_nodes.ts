@@ -35,7 +35,7 @@ async function join(
     "-ec",
     `ip link set eth0 up; ip address add ${address}/24 dev eth0; ip route add default via ${router}`,
   );
-  const token = JSON.parse(await machine.run("hypercore join-token create --json"));
+  const token = JSON.parse(await machine.run("hypercore node join-token create --json"));
   const joining = ["--cluster-bind-addr", `${address}:7946`, "--join", token.join];
   const qemuDir = await storageDaemonDir(pathOf(machine));
   return nodes.use(await LiveAgent.start({ host, name, qemuDir, flags: [...flags, ...joining] }));

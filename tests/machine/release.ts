@@ -48,7 +48,7 @@ Deno.test("the released file is all that two empty machines need", async (t) => 
     assert.doesNotMatch(traces, /hcj_|^\.hypercore/m);
   });
   await step(t, "ssh:// reaches the agent through sudo, and without it only with a token", async () => {
-    const members = `hypercore members --api ssh://${login}`;
+    const members = `hypercore node list --api ssh://${login}`;
     assert.match(await first.run(members), /^vm2\* .* alive/m);
     const token = await second.run("rm /etc/sudoers.d/deploy; hypercore token create reader --role read");
     await assert.rejects(first.run(members), /sudo: .*; log in as root/);

@@ -27,14 +27,14 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
         ip address add ${SECOND.address}/24 dev eth0; ip route add default via ${SECOND.router}'`);
     assert.match(await machine.run("iptables -S FORWARD"), /^-P FORWARD DROP(?=[^]*DOCKER)(?=[^]*ufw)/);
     await machine.run((await machine.run("hypercore install")).match(/ufw allow 794.*/g)!.join("\n"));
-    const { join } = JSON.parse(await machine.run("hypercore join-token create --json"));
+    const { join } = JSON.parse(await machine.run("hypercore node join-token create --json"));
     // It reaches the registry through the machine, and gets the mirror's settings from the installed service.
     await machine.run(`ufw route allow in on cable out on eth0
       nft 'table ip second { chain out { type nat hook postrouting priority srcnat; iifname "cable" oifname "eth0" masquerade; }; }'
       systemd-run --unit second -p Type=notify -p TimeoutStartSec=600 -p Delegate=yes -p KillMode=process -p CacheDirectory=hypercore \\
         ${ON_SECOND} $(systemctl show --value -p Environment hypercore) ${SECOND_AGENT} \\
         --cluster-bind-addr ${SECOND.address}:7946 --join ${join}`);
-    await prints(machine, "hypercore members", /^second .* wireguard, MTU 1420$/m);
+    await prints(machine, "hypercore node list", /^second .* wireguard, MTU 1420$/m);
     for (const enter of ["", ENTER]) {
       assert.match(await machine.run(`${enter} ip link show type wireguard`), /hc-tunnel/);
     }
@@ -110,11 +110,11 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     };
     await bothGrow();
     // An earlier step may have installed the next version already.
-    const suffix = /-next/.test(await machine.run("hypercore info")) ? "" : "-next";
+    const suffix = /-next/.test(await machine.run("hypercore node info")) ? "" : "-next";
     await machine.run(
       `hypercore upgrade --binary /opt/hypercore/hypercore${suffix}; systemctl restart second`,
     );
-    await prints(machine, "hypercore members", new RegExp(`( alive +hypercore +[\\d.]+${suffix} [^]*){2}`));
+    await prints(machine, "hypercore node list", new RegExp(`( alive +hypercore +[\\d.]+${suffix} [^]*){2}`));
     await bothGrow();
     download.kill();
     await reading;
@@ -130,7 +130,7 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
 
   async "WireGuard: the tunnel ends with the revocation of the only peer"(machine) {
     await machine.run(`hypercore stop --grace 0 near; hypercore stop --grace 0 far
-      systemctl stop second; hypercore members revoke second`);
+      systemctl stop second; hypercore node revoke second`);
     await machine.until(
       "it is gone",
       async () => !/hc-tunnel|unreachable/.test(await machine.run("ip link; ip route")),

@@ -162,11 +162,11 @@ export class Owner {
       case "restore":
       case "restore-oldest": {
         const time = this.#backupTimes.at(name === "restore" ? -1 : 0);
-        return void await this.#insist(`hypercore restore ${this.#name} --yes --at ${time}`);
+        return void await this.#insist(`hypercore backup restore ${this.#name} --yes --at ${time}`);
       }
       case "restore-before-rename": {
         const { output } = await this.#run(
-          `hypercore restore ${this.#name} --yes --at ${this.#backupTimes.at(-1)}`,
+          `hypercore backup restore ${this.#name} --yes --at ${this.#backupTimes.at(-1)}`,
         );
         if (output.includes(" is restored as of ") && output.includes('"hypercore up"')) return;
         throw new Violation("working site", "the restore fails, or does not advise a deployment");
@@ -344,7 +344,7 @@ export class Owner {
     const imported = /volume import \w+_(\w+)/.exec(text)?.[1];
     if (imported !== undefined) return this.model.data[imported === "mail" ? "mail" : "db"] !== undefined;
     // This owner has deleted the volume on purpose.
-    if (text.startsWith("hypercore restore") && this.model.data.db === undefined) return false;
+    if (text.startsWith("hypercore backup restore") && this.model.data.db === undefined) return false;
     if (text.includes("volume remove") && this.model.place !== "docker") return false;
     return !text.includes(this.model.place === "docker" ? "--no-from-docker" : "--from-docker");
   }

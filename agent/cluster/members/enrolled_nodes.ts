@@ -157,7 +157,7 @@ export class EnrolledNodes {
     const found = members.some(isNamed) ? members.filter(isNamed) : revoked.filter(isNamed);
     if (found.length === 1) return found[0];
     const reason = found.length === 0
-      ? `no member has this name or id; see "hypercore members"`
+      ? `no member has this name or id; see "hypercore node list"`
       : `it could be any of ${found.map(({ id }) => id).join(", ")}; give the id`;
     throw new RuntimeError("not-found", `Cannot find node "${nameOrId.slice(0, 128)}": ${reason}`);
   }

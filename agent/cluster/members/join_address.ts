@@ -52,7 +52,8 @@ function keyInsteadOfToken(secret: string): Uint8Array {
   try {
     return parseGossipKey(secret);
   } catch (cause) {
-    const hint = `A join token begins with ${JOIN_TOKEN_PREFIX}; "hypercore join-token create" prints one`;
+    const hint =
+      `A join token begins with ${JOIN_TOKEN_PREFIX}; "hypercore node join-token create" prints one`;
     throw new Error(`${(cause as Error).message}. ${hint}`, { cause });
   }
 }

@@ -58,7 +58,11 @@ export function exclusionOf(
   const constraints = requests.flatMap((request) => parseConstraints(request.constraints));
   return (node) => {
     if (node.cordoned) {
-      return { kind: "cordon", reason: "it is cordoned", remedy: `run "hypercore uncordon ${node.name}"` };
+      return {
+        kind: "cordon",
+        reason: "it is cordoned",
+        remedy: `run "hypercore node uncordon ${node.name}"`,
+      };
     }
     const broken = brokenConstraint(constraints, node);
     if (broken === undefined) return undefined;

@@ -55,7 +55,7 @@ export class RouteProtections {
       `the changed protections of the routes have not reached ${
         names.slice(0, MAX_NAMED).join(", ")
       }${more}. Until they do, ` +
-      `an old replica that still runs there can be reached under the old ones; see "hypercore members"`,
+      `an old replica that still runs there can be reached under the old ones; see "hypercore node list"`,
     ];
   }
 

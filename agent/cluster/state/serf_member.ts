@@ -318,7 +318,7 @@ export class SerfMember implements AsyncDisposable {
     if (member.status === "alive" && !isStale) {
       throw new RuntimeError(
         "precondition",
-        `Cannot make node "${name}" leave: it is alive; run "hypercore leave" on it`,
+        `Cannot make node "${name}" leave: it is alive; run "hypercore node leave" on it`,
       );
     }
     await this.#serf.forceLeave(name, { prune });

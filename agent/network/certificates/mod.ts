@@ -236,7 +236,7 @@ export class Certificates implements Feature {
   /** Returns why no certificate is ordered, with the way out. */
   #withoutAuthority(): string {
     return this.#options.settings.isSuspended("acme")
-      ? 'the setting acme is suspended; see "hypercore members review"'
+      ? 'the setting acme is suspended; see "hypercore node review"'
       : 'no certificate authority is set; "hypercore settings set acme letsencrypt" sets one, and accepts its terms';
   }
 

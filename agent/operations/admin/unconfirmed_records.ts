@@ -115,7 +115,7 @@ function choose(
   if (unknown === undefined) {
     return found.filter(({ item }) => subjects.length === 0 || subjects.includes(item.subject));
   }
-  const reason = `"hypercore members review ${node.slice(0, 128)}" does not list it`;
+  const reason = `"hypercore node review ${node.slice(0, 128)}" does not list it`;
   throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
 }
 

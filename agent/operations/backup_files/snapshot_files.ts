@@ -133,7 +133,7 @@ async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGe
   if (!hasSnapshot) throw new RuntimeError("not-found", "that backup is gone; choose another with --at");
   if (hasFile) return;
   const reason =
-    'it has no such file or folder; "hypercore backups" lists a folder, and --at selects an older backup';
+    'it has no such file or folder; "hypercore backup list" lists a folder, and --at selects an older backup';
   throw new RuntimeError("not-found", reason);
 }
 

@@ -252,7 +252,7 @@ export class NodeLoss {
         const suspended = unconfirmed.filter(({ suspended }) => suspended);
         if (suspended.length > 0) {
           const subjects = someOf(suspended.map(({ subject }) => subject));
-          const remedy = `unless it was compromised, run "hypercore members confirm ${suspended[0].node}"`;
+          const remedy = `unless it was compromised, run "hypercore node confirm ${suspended[0].node}"`;
           report({ text: `suspended what ${name} wrote: ${subjects}; ${remedy}` });
         }
         if (missing.length > 0) report({ text: `${someOf(missing)} will fetch the new keys later` });

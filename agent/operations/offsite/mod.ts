@@ -179,7 +179,8 @@ export function openOffsite(
     recordKinds: {
       "offsite/settings": ({ value }) => ({
         detail: fromBinary(OffsiteSettingsSchema, value).target!.url,
-        remedy: "hypercore offsite remove, and offsite set with new credentials and an empty target",
+        remedy:
+          "hypercore backup offsite remove, and backup offsite set with new credentials and an empty target",
       }),
     },
     async start() {

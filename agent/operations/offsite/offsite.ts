@@ -242,7 +242,7 @@ export class Offsite {
     const backup = backups[indexAsOf(backups, atMs)];
     const saved = backup && (await repository.readCluster(backup.id)).volumes.find((each) => each.id === id);
     if (saved === undefined) {
-      const tooYoung = `all its offsite backups are newer; "offsite status --json" lists the times`;
+      const tooYoung = `all its offsite backups are newer; "backup offsite status --json" lists the times`;
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
     return saved;
@@ -291,7 +291,7 @@ export class Offsite {
     const refuse = (reason: string) => targetError("precondition", { url, reason });
     const inUse = () =>
       refuse(
-        'it has the backups of another cluster; "hypercore recover" brings that back, and --key-file with --take-over ' +
+        'it has the backups of another cluster; "hypercore backup recover" brings that back, and --key-file with --take-over ' +
           "lets this one write there instead, which ends the backups of the other and deletes them as they expire",
       );
     if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);

@@ -312,7 +312,7 @@ export class Recovery {
     if (found.length === 0) return;
     const reason = `this cluster is not empty, it has ${
       found.join(", ")
-    }; use a new machine, or "offsite restore" for a volume`;
+    }; use a new machine, or "backup offsite restore" for a volume`;
     throw refusal("precondition", reason);
   }
 }

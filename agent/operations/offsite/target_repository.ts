@@ -449,8 +449,8 @@ export async function claimTarget(
   const found = newestMark(snapshots);
   if (!mayWrite(ownership, found)) {
     const reason =
-      'it was taken over by "recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
-      'set another target, or take it back with "offsite set --take-over", which ends the backups of the other cluster';
+      'it was taken over by "backup recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
+      'set another target, or take it back with "backup offsite set --take-over", which ends the backups of the other cluster';
     throw targetError("precondition", { url: repository.target.url, reason });
   }
   if (found?.owner === ownership.owner) return found;
@@ -480,7 +480,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
   if (/REMOTE HOST IDENTIFICATION HAS CHANGED/.test(stderr)) {
     return fail(
       "unavailable",
-      'the key of its server has changed; "offsite set" with the target accepts the new one',
+      'the key of its server has changed; "backup offsite set" with the target accepts the new one',
     );
   }
   const line = lines.findLast((each) => each.startsWith("subprocess ssh: ")) ??

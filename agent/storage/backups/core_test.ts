@@ -37,7 +37,7 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
   assert.deepEqual(choose([away], 1), { reason: 'its backups are on "n2", which cannot be reached' });
   assert.deepEqual(choose([away], 1, 100 + REPLACE_PLACE_MS), { used: ["4"], surplus: [] });
   assert.deepEqual(choosePlaces({ places: [], others: [], stores: 1, nowMs: 0 }), {
-    reason: 'no other node can be reached; a single machine needs "hypercore offsite set TARGET"',
+    reason: 'no other node can be reached; a single machine needs "hypercore backup offsite set TARGET"',
   });
 });
 

@@ -29,7 +29,8 @@ const CONSIDERED = 16;
 /** Time for which a node without free disk space gets no backups if others are available, milliseconds. */
 const FULL_MS = 3_600_000;
 /** Why a node that is alone cannot back up its volumes, and the way out. */
-const NO_OTHER_NODE = `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
+const NO_OTHER_NODE =
+  `no other node can be reached; a single machine needs "hypercore backup offsite set TARGET"`;
 
 export interface VolumeRepositoriesOptions {
   nodeId: string;

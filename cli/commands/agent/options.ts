@@ -412,7 +412,7 @@ function addMembershipOptions(command: Command) {
     .addOption(
       collected(
         "--join <[token@]host[:port]>",
-        "member to join; see `join-token create`",
+        "member to join; see `node join-token create`",
         parseJoin,
       ),
     )

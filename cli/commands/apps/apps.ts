@@ -82,7 +82,9 @@ function volumeLines(applications: readonly AppState[]): string[] {
     mergeSentences(Array.from(
       new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs))),
       ([volume, atMs]) =>
-        `${volume} is restored as of ${formatTime(atMs)}; acknowledge with: hypercore acknowledge ${name}`,
+        `${volume} is restored as of ${
+          formatTime(atMs)
+        }; acknowledge with: hypercore backup acknowledge ${name}`,
     )).map((line) => line.startsWith("each of ") ? line : `volume ${line}`)
   );
   const copies = new Map(

@@ -97,7 +97,7 @@ export async function restore(
     ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
     `${application} is restored as of ${at}${
       request.offsite ? ", from an offsite backup" : ""
-    }; acknowledge with: hypercore acknowledge ${application}`,
+    }; acknowledge with: hypercore backup acknowledge ${application}`,
     ...folders.map((path) =>
       `a shell in ${path} needs "cd ." now; services keep their images and settings until the next "hypercore up"`
     ),

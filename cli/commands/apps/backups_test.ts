@@ -35,7 +35,7 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
   assert.deepEqual(restored.out.trimEnd().split("\n"), [
     "shop_db on n1 is restored; the replaced data is kept as shop_db-20260201-080000",
     "shop_new is not in this backup, and stays as it is",
-    `shop is restored as of ${AT}; acknowledge with: hypercore acknowledge shop`,
+    `shop is restored as of ${AT}; acknowledge with: hypercore backup acknowledge shop`,
   ]);
   problems.push("shop/db.1 is unhealthy");
   const failed = await against({ apps }, ["restore", "shop"]);
@@ -81,7 +81,7 @@ Deno.test("apps shows that an application was restored", async () => {
   for (const args of [["apps"], ["apps", "shop"]]) {
     assert.match(
       (await against({ apps }, args)).out,
-      /running, restored.*as of 2026.*: hypercore acknowledge shop\n/s,
+      /running, restored.*as of 2026.*: hypercore backup acknowledge shop\n/s,
     );
   }
 });

@@ -8,7 +8,7 @@ import { hasOnlyBackups, protectionOf } from "./protection.ts";
 
 const ONLY_OFFSITE =
   "a single machine has only offsite backups, at their own interval; the next one has this data, " +
-  'and "hypercore offsite backup" makes it now';
+  'and "hypercore backup offsite backup" makes it now';
 
 /**
  * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure

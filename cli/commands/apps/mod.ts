@@ -1,12 +1,12 @@
 /**
- * The commands for applications: `up`, `deploy`, `apps`, their changes (changes.ts) and their backups.
+ * The commands for applications: `up`, `deploy`, `apps`, and their changes (changes.ts).
  * deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
  * The agent performs each rollout; rollout.ts only shows it.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_APP_REPLICAS } from "../../../agent/scheduling/apps/core/limits.ts";
-import { type Finish, UsageError } from "../../exit.ts";
+import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   addClientOptions,
@@ -22,12 +22,11 @@ import {
   verboseOption,
   workloadCommand,
 } from "../../options/mod.ts";
-import { parseAppBackup, parseBackupTime } from "../../parse/backup.ts";
+import { parseAppBackup } from "../../parse/backup.ts";
 import { parseImageRef, parseInteger, parseName, serviceNameOf } from "../../parse/values.ts";
 import { mountDataOption } from "../../options/mount_data.ts";
 import { progressOption } from "../../options/display.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { parsePlace } from "../../parse/place.ts";
 import { parseCopies } from "../../parse/mounts.ts";
 
 /** Adds the commands for applications. */
@@ -125,7 +124,6 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { update } = await import("./changes.ts");
       finish(await update(id ?? options.id, options, io));
     });
-  addBackupCommands(program, io, finish);
 }
 
 /** Adds a command with the flags that `up` and `deploy` share. */
@@ -280,42 +278,4 @@ function composeCommand(program: Command, name: string) {
       onlyFlag(new Option("-y, --yes", "allow access outside the project or the application without asking")),
     )
     .addOption(grantOption());
-}
-
-function addBackupCommands(program: Command, io: Io, finish: Finish): void {
-  const command = (name: string, description: string) =>
-    clientCommand(program, name).description(description)
-      .addArgument(argument("[app]", "application name (default: the current project)", parseName))
-      .addOption(jsonOption());
-  const load = () => import("./backups.ts");
-  command("backup", "back up all volumes of an application now, at one point in time")
-    .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
-  clientCommand(program, "backups").description("list the restore points of an application, or files in one")
-    .addArgument(argument(
-      "[app]",
-      "application name (default: the current project); SERVICE:/path or VOLUME:/path for files",
-      (text) => parsePlace(text) ?? parseName(text),
-    ))
-    .addOption(onlyFlag(parsed("--at <time>", "files of the newest backup up to this time", parseBackupTime)))
-    .addOption(onlyFlag(new Option("--offsite", "offsite backups (default: if the nodes have none)")))
-    .addOption(jsonOption())
-    .action(async (subject, options) => {
-      if (typeof subject === "object") {
-        const { listBackupFiles } = await import("../workloads/backup_files.ts");
-        return finish(await listBackupFiles(subject, options, io));
-      }
-      if (options.at !== undefined) throw new UsageError("--at needs a path, such as web:/data");
-      finish(await (await load()).backups(subject, options, io));
-    });
-  command("restore", "restore the volumes of an application from a backup; the replaced data is kept")
-    .addOption(
-      onlyFlag(
-        parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
-      ),
-    )
-    .addOption(onlyFlag(new Option("--offsite", "take an offsite backup (default: if the nodes have none)")))
-    .addOption(onlyFlag(new Option("-y, --yes", "do not ask about managed directories or unknown images")))
-    .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
-  command("acknowledge", "dismiss the notice that an application was restored")
-    .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));
 }

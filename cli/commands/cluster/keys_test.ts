@@ -153,7 +153,7 @@ Deno.test("members revoke prints what the node wrote and could read, and whom it
     "revoked id-3; the other members have new keys",
     "it added these members; revoke any that you do not recognize:",
     "  id-5 n5?",
-    'it made these changes, which are suspended until you run "hypercore members confirm n3":',
+    'it made these changes, which are suspended until you run "hypercore node confirm n3":',
     "  api-token/ci: role admin?",
     "it made these changes, which stay in force; check them:",
     "  app/shop",

@@ -119,7 +119,7 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
     const written = (isSuspended: boolean) =>
       unconfirmed.filter(({ suspended }) => suspended === isSuspended)
         .map(({ subject, detail }) => detail === "" ? subject : `${subject}: ${detail}`);
-    const confirm = `"hypercore members confirm ${printable(unconfirmed[0]?.node ?? "")}"`;
+    const confirm = `"hypercore node confirm ${printable(unconfirmed[0]?.node ?? "")}"`;
     await io.out([
       `revoked ${nodeId}; the other members have new keys\n`,
       section(

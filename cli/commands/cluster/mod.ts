@@ -20,6 +20,7 @@ import { parseDuration, parseMoment } from "../../parse/duration.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
+import { addAttestCommand, addIdentityCommands } from "../trust/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
 /** Maximum value of `--timeout` in `hypercore gossip query`, in milliseconds. */
@@ -30,16 +31,29 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
   const gossip = program.command("gossip").description(
     "low-level gossip commands, as in Serf: keys, events, queries, round trips",
   );
-  addMemberCommands(program, io, finish);
   addProbeCommands(gossip, io, finish);
-  addJoinTokenCommands(program, io, finish);
   addMessageCommands(gossip, io, finish);
   addKeyCommands(gossip, io, finish);
-  addNodeCommands(program, io, finish);
+  addOverviewCommands(program, io, finish);
+  addMoveCommand(program, io, finish);
+
+  const node = program.command("node").description("list, add, drain and remove the cluster's machines");
+  addListCommand(node, "list", { io, finish });
+  addNodeCommands(node, io, finish);
+  // Version 0.4.0 has these commands at the top level, and those for revoked nodes under `members`.
+  for (const parent of [node, program]) {
+    addDrainCommands(parent, io, finish);
+    addMemberCommands(parent, io, finish);
+    addJoinTokenCommands(parent, io, finish);
+    addIdentityCommands(parent, io, finish);
+    addAttestCommand(parent, io, finish);
+  }
+  const members = addListCommand(program, "members", { io, finish });
+  for (const parent of [node, members]) addRevocationCommands(parent, io, finish);
 }
 
-function addMemberCommands(program: Command, io: Io, finish: Finish): void {
-  const members = clientCommand(program, "members").description("list the cluster's members")
+function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }) {
+  return clientCommand(parent, name).description("list the cluster's members")
     .addOption(jsonOption())
     .option("--status <status>", "only members with this status: alive, leaving, left or failed")
     .option("--detailed", "also show tags")
@@ -47,32 +61,63 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { members } = await import("./members.ts");
       finish(await members(options, io));
     });
-  clientCommand(members, "revoke").description("exclude a node for good, and give the others new keys")
-    .argument("<node>", "name or id")
-    .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { revoke } = await import("./members.ts");
-      finish(await revoke(node, options, io));
-    });
-  addReviewCommands(members, io, finish);
-  clientCommand(program, "join").description("make the agent join other members")
+}
+
+function addMemberCommands(parent: Command, io: Io, finish: Finish): void {
+  clientCommand(parent, "join").description("make the agent join other members")
     .argument("<addresses...>", "host[:port] of members")
     .addOption(jsonOption())
     .action(async (addresses, options) => {
       const { join } = await import("./join.ts");
       finish(await join(addresses, options, io));
     });
-  clientCommand(program, "leave").description("leave the cluster and stop the agent; containers keep running")
+  clientCommand(parent, "leave").description("leave the cluster and stop the agent; containers keep running")
     .addOption(jsonOption())
     .action(async (options) => {
       const { leave } = await import("./join.ts");
       finish(await leave(options, io));
     });
-  clientCommand(program, "info").description("print the state of the agent and its cluster")
+  clientCommand(parent, "info").description("print the state of the agent and its cluster")
     .addOption(jsonOption())
     .action(async (options) => {
       const { info } = await import("./info.ts");
       finish(await info(options, io));
+    });
+}
+
+function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
+  for (const verb of ["cordon", "uncordon"] as const) {
+    clientCommand(parent, verb)
+      .description(
+        verb === "cordon" ? "keep new workloads away from a node" : "accept new workloads on a node again",
+      )
+      .argument("<node>", "name or id")
+      .addOption(jsonOption())
+      .action(async (node, options) => {
+        const { cordon } = await import("./drain.ts");
+        finish(await cordon({ node, cordoned: verb === "cordon" }, options, io));
+      });
+  }
+  clientCommand(parent, "drain").description("cordon a node and move its workloads elsewhere")
+    .argument("<node>", "name or id")
+    .addOption(minUptimeOption())
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { drain } = await import("./drain.ts");
+      finish(await drain(node, options, io));
+    });
+}
+
+function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
+  clientCommand(program, "check").description(
+    "show what happens if a node dies now, and what needs attention",
+  )
+    .argument("[app]", "only this application, or the workload with this name")
+    .option("--all", "show every finding, without collapsing similar ones")
+    .addOption(jsonOption())
+    .action(async (app, options) => {
+      const { check } = await import("./check.ts");
+      finish(await check(app, options, io));
     });
   clientCommand(program, "dashboard").description("print a one-time login link for the dashboard")
     .action(async (options) => {
@@ -94,6 +139,18 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (ids, options) => {
       const { events } = await import("./events.ts");
       finish(await events(ids, options, io));
+    });
+}
+
+function addMoveCommand(program: Command, io: Io, finish: Finish): void {
+  clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
+    .argument("<id>", "id or name")
+    .option("--to <node>", "name or id of the target node (default: chosen by the scheduler)")
+    .addOption(minUptimeOption())
+    .addOption(jsonOption())
+    .action(async (id, options) => {
+      const { move } = await import("./drain.ts");
+      finish(await move(id, options, io));
     });
 }
 
@@ -122,8 +179,15 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
     });
 }
 
-function addReviewCommands(members: Command, io: Io, finish: Finish): void {
-  clientCommand(members, "review").description("list the unconfirmed changes that revoked nodes made")
+function addRevocationCommands(parent: Command, io: Io, finish: Finish): void {
+  clientCommand(parent, "revoke").description("exclude a node for good, and give the others new keys")
+    .argument("<node>", "name or id")
+    .addOption(jsonOption())
+    .action(async (node, options) => {
+      const { revoke } = await import("./members.ts");
+      finish(await revoke(node, options, io));
+    });
+  clientCommand(parent, "review").description("list the unconfirmed changes that revoked nodes made")
     .argument("[node]", "name or id of a revoked node; all by default")
     .addOption(jsonOption())
     .action(async (node, options) => {
@@ -135,9 +199,9 @@ function addReviewCommands(members: Command, io: Io, finish: Finish): void {
     discard: "discard a revoked node's suspended changes",
   };
   for (const verb of ["confirm", "discard"] as const) {
-    clientCommand(members, verb).description(descriptions[verb])
+    clientCommand(parent, verb).description(descriptions[verb])
       .argument("<node>", "name or id of the revoked node")
-      .argument("[subjects...]", "as listed by `members review`; all by default")
+      .argument("[subjects...]", "as listed by `node review`; all by default")
       .addOption(jsonOption())
       .action(async (node, subjects, options) => {
         const { decide } = await import("./members.ts");
@@ -146,8 +210,8 @@ function addReviewCommands(members: Command, io: Io, finish: Finish): void {
   }
 }
 
-function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
-  const tokens = program.command("join-token").description(
+function addJoinTokenCommands(parent: Command, io: Io, finish: Finish): void {
+  const tokens = parent.command("join-token").description(
     "create, list or remove tokens with which nodes join",
   );
   clientCommand(tokens, "create").description("print the command with which a node joins")
@@ -250,38 +314,7 @@ function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
     });
 }
 
-function addNodeCommands(program: Command, io: Io, finish: Finish): void {
-  for (const verb of ["cordon", "uncordon"] as const) {
-    clientCommand(program, verb)
-      .description(
-        verb === "cordon" ? "keep new workloads away from a node" : "accept new workloads on a node again",
-      )
-      .argument("<node>", "name or id")
-      .addOption(jsonOption())
-      .action(async (node, options) => {
-        const { cordon } = await import("./drain.ts");
-        finish(await cordon({ node, cordoned: verb === "cordon" }, options, io));
-      });
-  }
-  clientCommand(program, "drain").description("cordon a node and move its workloads elsewhere")
-    .argument("<node>", "name or id")
-    .addOption(minUptimeOption())
-    .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { drain } = await import("./drain.ts");
-      finish(await drain(node, options, io));
-    });
-  clientCommand(program, "check").description(
-    "show what happens if a node dies now, and what needs attention",
-  )
-    .argument("[app]", "only this application, or the workload with this name")
-    .option("--all", "show every finding, without collapsing similar ones")
-    .addOption(jsonOption())
-    .action(async (app, options) => {
-      const { check } = await import("./check.ts");
-      finish(await check(app, options, io));
-    });
-  const node = program.command("node").description("add nodes, declare them lost, and control host access");
+function addNodeCommands(node: Command, io: Io, finish: Finish): void {
   addSshCommands(node, io, finish);
   const allowances =
     "/PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH (for one application), device:NAME, port:NUMBER, docker-mounts, host-network, host-pid or privileged";
@@ -321,15 +354,6 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (nodes, options) => {
       const { nodeLost } = await import("./node_lost.ts");
       finish(await nodeLost(nodes, options, io));
-    });
-  clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
-    .argument("<id>", "id or name")
-    .option("--to <node>", "name or id of the target node (default: chosen by the scheduler)")
-    .addOption(minUptimeOption())
-    .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { move } = await import("./drain.ts");
-      finish(await move(id, options, io));
     });
 }
 

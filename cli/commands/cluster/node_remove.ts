@@ -37,7 +37,7 @@ export async function nodeRemove(node: string, options: NodeLostOptions, io: Io)
     } catch (error) {
       const failure = interrupt.error(action, () => apiError(action, api, error));
       if (steps.length === 0) throw failure;
-      const wayOut = `run the command again to complete it, or "hypercore uncordon ${
+      const wayOut = `run the command again to complete it, or "hypercore node uncordon ${
         printable(nodeName)
       }" to keep the node`;
       throw new CommandError(`${failure.message}; ${wayOut}`, failure.code, { cause: error });

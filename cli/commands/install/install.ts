@@ -191,7 +191,7 @@ export async function uninstall(
       .catch(api.failure("Cannot find out whether workloads run here"));
     if (workloads > 0) {
       throw new CommandError(
-        `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore drain ${nodeName}" or stop them. ` +
+        `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore node drain ${nodeName}" or stop them. ` +
           "With --force they continue without an agent, its proxy and its name server",
       );
     }
@@ -257,7 +257,7 @@ function changedSettings(
     return wanted === present ? undefined : wanted;
   }
   throw new CommandError(
-    `Cannot join: "${Deno.hostname()}" is a node already; "hypercore members" there shows its cluster. Only if that is the wrong one, ` +
+    `Cannot join: "${Deno.hostname()}" is a node already; "hypercore node list" there shows its cluster. Only if that is the wrong one, ` +
       `stop its workloads and its agent, ${RELEASE_FOLDERS}, and delete its ${dataDir}, which has its keys and volumes`,
   );
 }

@@ -17,13 +17,13 @@ import { onlyFlag } from "../../options/settings.ts";
 const TARGETS = "/FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";
 
 /** Adds the commands for backups outside the cluster. */
-export function addOffsiteCommands(program: Command, io: Io, finish: Finish): void {
+export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): void {
   const commands = () => import("./offsite.ts");
   const credentials = () => new Option("--credentials <file>", "file with NAME=VALUE lines, for S3 and REST");
   const sshKey = () => new Option("--ssh-key <file>", "private key, for SFTP");
   const at = () =>
     parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime);
-  const offsite = program.command("offsite").description("back up the whole cluster to a target outside it");
+  const offsite = parent.command("offsite").description("back up the whole cluster to a target outside it");
   clientCommand(offsite, "set").description("set the target, or change its settings")
     .argument("[target]", TARGETS)
     .addOption(credentials())
@@ -69,7 +69,7 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
   clientCommand(offsite, "remove").description("forget the target and the key; its backups stay")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteRemove(options, io)));
-  clientCommand(program, "recover").description("bring a lost cluster back from its offsite backups")
+  clientCommand(parent, "recover").description("bring a lost cluster back from its offsite backups")
     .argument("<target>", TARGETS)
     .addOption(credentials())
     .addOption(sshKey())

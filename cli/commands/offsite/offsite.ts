@@ -39,7 +39,7 @@ export async function offsiteSet(
     await io.out(`${JSON.stringify({ ...statusJson(status!), recoveryKey: newRecoveryKey || undefined })}\n`);
     return exitCode.ok;
   }
-  const next = 'The next backup begins in a minute; "hypercore offsite backup" makes one now.';
+  const next = 'The next backup begins in a minute; "hypercore backup offsite backup" makes one now.';
   await io.err(`The cluster is backed up to ${printable(status!.target, MAX_TEXT_LENGTH)}. ${next}\n`);
   await warnOfUnprotected(status!, io);
   if (newRecoveryKey === "") return exitCode.ok;
@@ -57,7 +57,9 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   using interrupt = untilInterrupted(io);
   const status = await api.client(OffsiteService).status({}, { signal: interrupt.signal })
     .catch(api.failure("Cannot show the offsite backups", interrupt));
-  if (status.target === "") throw new CommandError('no offsite target is set; "offsite set TARGET" sets one');
+  if (status.target === "") {
+    throw new CommandError('no offsite target is set; "backup offsite set TARGET" sets one');
+  }
   const json = statusJson(status);
   const { target, everySeconds, keep, keepDaily, completeAt, verifiedAt, late, problem, backups } = json;
   const lines = {

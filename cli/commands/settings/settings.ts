@@ -30,7 +30,7 @@ export async function settingsList(options: Options, io: Io): Promise<number> {
     name,
     values.join(" "),
     [
-      suspended && 'suspended: set it again, or see "hypercore members review"',
+      suspended && 'suspended: set it again, or see "hypercore node review"',
       differingNodes.length > 0 && `another value by a flag on ${nodesText(differingNodes)}`,
     ].filter(Boolean).join("; "),
   ]);

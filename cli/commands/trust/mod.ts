@@ -13,11 +13,9 @@ import { parseInteger, parseWorkloadId } from "../../parse/values.ts";
 /** Maximum value of `--last` in `hypercore proof show`. */
 const MAX_PROOFS = 4_096;
 
-/** Adds the commands for identities, attestations, proofs and beacons. */
+/** Adds the commands for proofs and beacons. */
 export function addTrustCommands(program: Command, io: Io, finish: Finish): void {
-  addIdentityCommands(program, io, finish);
   addProofCommands(program, io, finish);
-  addAttestCommand(program, io, finish);
   clientCommand(program, "beacon")
     .description("print measurements, prices and reputation of the nodes")
     .addOption(jsonOption())
@@ -27,8 +25,9 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
     });
 }
 
-function addIdentityCommands(program: Command, io: Io, finish: Finish): void {
-  const identity = program.command("identity").description("show or rotate the key of this node");
+/** Adds `identity`, with the commands for the key of this node. */
+export function addIdentityCommands(parent: Command, io: Io, finish: Finish): void {
+  const identity = parent.command("identity").description("show or rotate the key of this node");
   const withFile = (name: string) =>
     clientCommand(identity, name)
       .option("--offline", "use the key file directly, while no agent is running")
@@ -49,9 +48,10 @@ function addIdentityCommands(program: Command, io: Io, finish: Finish): void {
     });
 }
 
-function addAttestCommand(program: Command, io: Io, finish: Finish): void {
+/** Adds `attest`. */
+export function addAttestCommand(parent: Command, io: Io, finish: Finish): void {
   const types = ["node-identity", "state-hash", "workload"] as const;
-  addLocalOptions(program.command("attest")).description(
+  addLocalOptions(parent.command("attest")).description(
     "request a signed statement from a node and verify it",
   )
     .argument("[node]", "node name or id (default with --workload: the workload's node)")

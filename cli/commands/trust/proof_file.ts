@@ -46,7 +46,7 @@ export async function verifyFile(
     badSeq: message.badSeq ?? 0n,
     ...(!isAnchored && {
       note:
-        `the signer ${subject.nodeId} was not compared with a node you trust; get that node's id with "hypercore identity show", and pass it as --node-id`,
+        `the signer ${subject.nodeId} was not compared with a node you trust; get that node's id with "hypercore node identity show", and pass it as --node-id`,
     }),
   };
 

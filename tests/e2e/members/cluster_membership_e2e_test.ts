@@ -39,7 +39,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       const log = await Deno.readTextFile(n1.logFile);
       const [, key] = /^(\S+) \(primary\)\n$/.exec(await n1.ok("gossip", "keys", "show"))!;
       assert.equal(Uint8Array.fromBase64(key).length, 32);
-      assert.match(log, /hypercore join-token create/);
+      assert.match(log, /hypercore node join-token create/);
       assert(!log.includes(key));
       for (const file of ["gossip.keyring", "cluster.keyring"]) {
         const { mode } = await Deno.stat(`${n1.dataDir}/${file}`);
@@ -210,7 +210,10 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         ...["n1", "n2"].map((name) => ({
           args: ["gossip", "force-leave", name, "--prune", "--json"],
           code: 1 as const,
-          err: new RegExp(`Cannot make node "${name}" leave: it is alive; run "hypercore leave" on it$`, "m"),
+          err: new RegExp(
+            `Cannot make node "${name}" leave: it is alive; run "hypercore node leave" on it$`,
+            "m",
+          ),
         })),
       ], facts);
       await n3.end("SIGKILL");

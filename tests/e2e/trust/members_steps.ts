@@ -36,7 +36,7 @@ export const steps: Steps = async (test, trust) => {
     await cluster.until("its tunnel leads nowhere", async () => !await hasTunnel());
     assert.match(
       printed,
-      /suspended until you run "hypercore members confirm members-n4":\n {2}api-token\/members-ci: role read/,
+      /suspended until you run "hypercore node confirm members-n4":\n {2}api-token\/members-ci: role read/,
     );
     // Its proxy would wait for a new route.
     assert.doesNotMatch(

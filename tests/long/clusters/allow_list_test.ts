@@ -205,7 +205,7 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
 
   await next("check names the port while the two are apart, and its remedy helps", async () => {
     // A cordoned node keeps its workloads, but not the address.
-    await n1.run("hypercore cordon n1");
+    await n1.run("hypercore node cordon n1");
     await untilLogged(ADDRESS, STAND_IN_ADDRESS);
     const warning =
       /^warning +visitors site +at port 80, visitors lose .*make (\w+) its home with "([^"]+)"/m;

@@ -97,7 +97,7 @@ async function undoUpdate(reader: Reader): Promise<void> {
   assert.match(output, /^web stays stopped/m);
   assert.equal(await page(reader), "1.4 Winter sale");
   await assertOrders(reader, { version: 15, count: 1000 });
-  await run(reader, "hypercore acknowledge");
+  await run(reader, "hypercore backup acknowledge");
 }
 
 async function undoDownWithVolumes(reader: Reader): Promise<void> {
@@ -106,7 +106,7 @@ async function undoDownWithVolumes(reader: Reader): Promise<void> {
     assert.match(await run(reader, "hypercore down -v"), /deleted volume site_data\b/);
     assert.match(
       (await reader.site.run("hypercore up")).err,
-      /was deleted.*"hypercore restore site" brings that back/,
+      /was deleted.*"hypercore backup restore site" brings that back/,
     );
     if (startsEmpty) await run(reader, "hypercore up --no-from-docker");
     await restore(reader, { part: "lists all volumes", time });
@@ -117,7 +117,7 @@ async function undoDownWithVolumes(reader: Reader): Promise<void> {
     )!;
     assert.deepEqual(volume.copies!.map(({ state }) => state), ["in sync", "in sync"]);
     await untilBackedUp(reader, "site_data");
-    await run(reader, "hypercore acknowledge");
+    await run(reader, "hypercore backup acknowledge");
   }
 }
 
@@ -170,7 +170,7 @@ async function upgrade(reader: Reader): Promise<void> {
 }
 
 async function getFileBack(reader: Reader): Promise<void> {
-  assert.doesNotMatch(await run(reader, "ls uploads; hypercore backups web:/uploads"), /logo/);
+  assert.doesNotMatch(await run(reader, "ls uploads; hypercore backup list web:/uploads"), /logo/);
   const script = reader.guide.block("cp --at").replaceAll(/--at \S+/g, `--at ${reader.yesterday}`);
   assert.match(await run(reader, script), /logo\.png/);
   assert.equal(await run(reader, "cat uploads/logo.png"), "logo\n");
@@ -188,7 +188,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
     [update.replace("1.6", "broken"), /exit code 1/],
     ["hypercore update site/web --image postgres:17", /images are limited to/],
     ["hypercore spawn ghcr.io/example/site:1.6 --name other", /the name must be "site"/],
-    ["hypercore backups site", /can only use the workloads of "site"/],
+    ["hypercore backup list site", /can only use the workloads of "site"/],
     ["hypercore token create mine --role admin", /needs the role "admin"/],
     ["unset HYPERCORE_TOKEN; hypercore list", /sudo/],
   ];

@@ -278,7 +278,7 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   // The lost node has set the target. It was read and marked, but gets no backups until an operator confirms it.
   assert(
     steps.some(({ text }) =>
-      /^suspended what n2 wrote: offsite\/settings; .*"hypercore members confirm n2"$/.test(text)
+      /^suspended what n2 wrote: offsite\/settings; .*"hypercore node confirm n2"$/.test(text)
     ),
   );
   const offsite = clientOf(alone, OffsiteService);

@@ -43,7 +43,10 @@ for (const names of [["n1"], ["n1", "n2"]]) {
 
     await run(`offsite set ${target.url}`);
     await untilRecordsAgree(nodes);
-    assert.match(await run("restore shop", 1), /no offsite backup .* "hypercore offsite backup" makes one/);
+    assert.match(
+      await run("restore shop", 1),
+      /no offsite backup .* "hypercore backup offsite backup" makes one/,
+    );
     for (const text of ["one", "two"]) {
       write(text);
       await run("offsite backup");

@@ -217,7 +217,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
 
   await step("the old cluster stops writing, also after it has declared nodes lost", async () => {
     const { signal } = new AbortController();
-    await lab.refuses(n1, "offsite backup", /it was taken over by "recover"/);
+    await lab.refuses(n1, "offsite backup", /it was taken over by "backup recover"/);
     assert.match(await n1.running.offsite.markTarget(signal) ?? "", /it was taken over/);
   });
 

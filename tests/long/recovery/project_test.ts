@@ -133,9 +133,12 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     await untilInSync();
     await typed(first, "cd /srv/shop; hypercore backup; echo '# later' >>compose.yaml");
     await sql(first, "delete from orders");
-    await assert.rejects(typed(first, "hypercore restore shop"), /All files in \/srv\/shop go back[^]*--yes/);
+    await assert.rejects(
+      typed(first, "hypercore backup restore shop"),
+      /All files in \/srv\/shop go back[^]*--yes/,
+    );
     const [, kept] = /kept as (\S+)/.exec(
-      await typed(first, "hypercore restore shop --yes; cd /srv/shop; git diff --exit-code"),
+      await typed(first, "hypercore backup restore shop --yes; cd /srv/shop; git diff --exit-code"),
     )!;
     assert.equal(await orders(first), "1 2 3");
     await typed(
@@ -148,7 +151,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     await typed(first, `mkdir /srv/notes; cd /srv/notes; echo '${PLAIN}' >compose.yaml; hypercore up -d`);
     await typed(
       first,
-      `mkdir ${dir}/offsite; hypercore offsite set ${dir}/offsite >${dir}/key; hypercore offsite backup`,
+      `mkdir ${dir}/offsite; hypercore backup offsite set ${dir}/offsite >${dir}/key; hypercore backup offsite backup`,
     );
     await untilInSync();
     const [{ copies }] = await volumesOn(first.agent);
@@ -168,7 +171,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     async () => {
       const fresh = await addNode("n1");
       await assert.rejects(
-        typed(fresh, `hypercore recover ${dir}/offsite --key-file ${dir}/key`),
+        typed(fresh, `hypercore backup recover ${dir}/offsite --key-file ${dir}/key`),
         /hypercore checkout shop \/srv\/shop/,
       );
       await typed(fresh, "hypercore checkout shop /srv/shop; cd /srv/shop; git pull");
@@ -188,12 +191,12 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
 
   await chapter("on a single machine, --backup brings a plain project into offsite backups", async () => {
     const fresh = nodes[3];
-    await assert.rejects(typed(fresh, "hypercore offsite status"), /lack \/srv\/notes\/data of notes/);
+    await assert.rejects(typed(fresh, "hypercore backup offsite status"), /lack \/srv\/notes\/data of notes/);
     await typed(
       fresh,
-      "cd /srv/notes; hypercore up -d --yes --backup every=1h; hypercore offsite backup; hypercore offsite status",
+      "cd /srv/notes; hypercore up -d --yes --backup every=1h; hypercore backup offsite backup; hypercore backup offsite status",
     );
-    assert.match(await typed(fresh, "hypercore backups notes/app:/var/lib/postgresql/data"), /\bnote\n/);
+    assert.match(await typed(fresh, "hypercore backup list notes/app:/var/lib/postgresql/data"), /\bnote\n/);
   });
 });
 

@@ -60,7 +60,7 @@ async function formCluster(reader: Reader): Promise<void> {
       (command) => machines.startWhenInstalled(index, machines.run(0, command, index)),
     );
   }
-  await follow(reader, page.next("members"), (command) => machines.run(0, command));
+  await follow(reader, page.next("node list"), (command) => machines.run(0, command));
 }
 
 async function deploy(reader: Reader): Promise<void> {

@@ -40,7 +40,7 @@ export function AppBackups({ application }: { application: string }) {
       </p>)}
       {value?.hasOffsiteTarget && (
         <p>
-          <code>hypercore backups {application} --offsite</code> lists its offsite backups.
+          <code>hypercore backup list {application} --offsite</code> lists its offsite backups.
         </p>
       )}
       <ol class="revisions">

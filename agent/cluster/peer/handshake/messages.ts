@@ -184,7 +184,7 @@ function fromAfar(refusal: HandshakeRefusal): string {
       return "it has a different key on record for this node's id";
     case "not-enrolled":
       return "this node is not a member of its cluster; " +
-        "create a join token there: hypercore join-token create";
+        "create a join token there: hypercore node join-token create";
     case "timeout":
       return "this node did not finish the handshake in time";
     default:

@@ -328,7 +328,7 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   }
   if (probe === undefined) return found;
   if (probe.refusal !== "") {
-    const remedy = `see "hypercore info" on ${subject}`;
+    const remedy = `see "hypercore node info" on ${subject}`;
     const blamed = conditions?.some((each) => each !== "network") ? [id] : [];
     found.push({ status: "critical", topic: "runtime", subject, text: probe.refusal, remedy, blamed });
   } else if (probe.trialFailure !== "") {
@@ -445,7 +445,7 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
     topic: "offsite",
     subject: "cluster",
     text: `${age}, and one is due every ${durationText(everyMs)}${problem && `: ${problem}`}`,
-    remedy: `remove the cause, and run "hypercore offsite backup"`,
+    remedy: `remove the cause, and run "hypercore backup offsite backup"`,
   }];
 }
 

@@ -167,7 +167,7 @@ export class Forecast {
     if (unsaved.length > 0) {
       const { nowMs, offsite } = this.#snapshot;
       const maxLossMs = Math.max(offsite!.everyMs, ...unsaved.map(({ offsiteAtMs }) => nowMs - offsiteAtMs!));
-      const command = this.#live.length === 1 ? "recover" : "node lost";
+      const command = this.#live.length === 1 ? "backup recover" : "node lost";
       const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
       const remedy =
         `if the node does not return, run "hypercore ${command}" on another machine, which gives up the writes since that backup`;
@@ -249,7 +249,7 @@ export class Forecast {
     const reason = `its data in ${someOf(paths)} is unprotected`;
     if (request.replica === undefined) return { reason, remedy: "use a volume with backups in its place" };
     const needsTarget = this.#live.length === 1 && this.#snapshot.offsite === undefined;
-    const first = needsTarget ? '"hypercore offsite set TARGET", and ' : "";
+    const first = needsTarget ? '"hypercore backup offsite set TARGET", and ' : "";
     const flag = lacksCopies && request.backup === undefined
       ? "--backup every=1h"
       : `--include-folder ${paths[0]}`;
@@ -266,7 +266,7 @@ export class Forecast {
       };
     }
     const remedy = this.#live.length === 1
-      ? `add a node, which can store backups, or run "hypercore offsite ${
+      ? `add a node, which can store backups, or run "hypercore backup offsite ${
         this.#snapshot.offsite ? "backup" : "set TARGET"
       }"`
       : state.sourceRequest!.backup !== undefined

@@ -73,8 +73,8 @@ export function suspensionFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
       topic: "suspended",
       subject: node,
       text: `what was set on this revoked node has no effect: ${names.join(", ")}${more}`,
-      remedy: `see "hypercore members review ${node}"; ` +
-        `unless the node was compromised, run "hypercore members confirm ${node}"`,
+      remedy: `see "hypercore node review ${node}"; ` +
+        `unless the node was compromised, run "hypercore node confirm ${node}"`,
     };
   });
 }

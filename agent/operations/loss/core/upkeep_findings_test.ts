@@ -59,6 +59,6 @@ Deno.test("what a revocation has suspended is named, the rarest kinds first", ()
     { ...item("secret/db"), node: "n2", suspended: false },
   ]);
   assert.match(text, /no effect: schedule\/0a1b \(report\), api-token\/t0, .* and 1 more$/);
-  assert.match(remedy, /"hypercore members confirm n1"/);
+  assert.match(remedy, /"hypercore node confirm n1"/);
   assert.deepEqual(others, []);
 });

@@ -150,7 +150,7 @@ export class AppRestores {
     if (recorded.length === 0 && !run.acceptsUnknownImages) {
       const reason =
         "the restore point does not record its images, so the services could start on the data of another version; " +
-        `"hypercore restore --yes" confirms that, with a command line newer than 0.4.0`;
+        `"hypercore backup restore --yes" confirms that, with a command line newer than 0.4.0`;
       throw refusal(action, "precondition", reason);
     }
     const stopped = new StoppedServices(application, { ...this.#options, recorded, action, by: run.by });
@@ -176,7 +176,7 @@ export class AppRestores {
     }
     if (restorePoint.isLost) {
       const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
-        `--at takes another one of "hypercore backups ${application}"`;
+        `--at takes another one of "hypercore backup list ${application}"`;
       throw refusal(action, "precondition", reason + otherWay);
     }
     return { restorePoint, earlier: restorePoints.slice(0, index) };
@@ -277,7 +277,7 @@ export class AppRestores {
     const { core, registers } = this.#options;
     if (core.nodes().length === 1) return [];
     const at = new Date(restorePoint.atMs).toISOString();
-    const again = `hypercore restore ${application}${isOffsite ? " --offsite" : ""} --at ${at}`;
+    const again = `hypercore backup restore ${application}${isOffsite ? " --offsite" : ""} --at ${at}`;
     return deleted.flatMap(({ id, name }) =>
       registers.records.holders(name).filter(({ nodeId }) => nodeId !== contexts.get(id)?.nodeId).map((
         { nodeName },
@@ -320,7 +320,7 @@ export class AppRestores {
     const absent = [...lastTimes].filter(([name]) => registers.records.holders(name).length === 0).map((
       [name, atMs],
     ) =>
-      `${name} was deleted before this backup. To get it back: hypercore restore ${application}${
+      `${name} was deleted before this backup. To get it back: hypercore backup restore ${application}${
         isOffsite ? " --offsite" : ""
       } --at ${new Date(atMs).toISOString()}`
     );
@@ -336,7 +336,7 @@ function noRestorePoint(
   const kind = isOffsite ? "offsite backup" : "backup";
   return oldest === undefined
     ? `it has no ${kind} of its volumes from a single point in time; ` +
-      `"hypercore ${isOffsite ? "offsite backup" : `backup ${name}`}" makes one`
+      `"hypercore backup ${isOffsite ? "offsite backup" : name}" makes one`
     : `its oldest ${kind} is from ${new Date(oldest.atMs).toISOString()}; ` +
-      `"hypercore backups ${name}${isOffsite ? " --offsite" : ""}" lists them`;
+      `"hypercore backup list ${name}${isOffsite ? " --offsite" : ""}" lists them`;
 }

@@ -57,7 +57,7 @@ export class AppBackups {
   ): Promise<RestorePoint & { folders: string[]; warnings: string[] }> {
     const action = `back up "${name}"`;
     if (this.isOnlyOffsite) {
-      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore offsite backup"`);
+      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
     }
     this.#requireKnown(name);
     const volumes = this.#options.restorePoints.currentVolumes(name);

@@ -170,7 +170,7 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
     text: `the data of ${
       missing.join(", ")
     } was deleted. Docker has only an older state of it, but a backup has a newer one`,
-    command: `"hypercore restore ${project.application.name}"`,
+    command: `"hypercore backup restore ${project.application.name}"`,
     effect: "brings that back",
   };
 }

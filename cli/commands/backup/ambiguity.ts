@@ -1,0 +1,49 @@
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { applySettings } from "../../options/settings.ts";
+
+/** For each subcommand of `backup`: what it does, and the words after it that make it unambiguous. */
+const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]>> = {
+  create: ["back up another application", "APP"],
+  list: ["list an application's backups", "APP"],
+  restore: ["restore an application", "APP"],
+  acknowledge: ["dismiss the notice of a restore", "APP"],
+  offsite: ["manage offsite backups", "COMMAND"],
+  recover: ["recover a lost cluster", "TARGET"],
+};
+
+/**
+ * Throws {@linkcode UsageError} if `backup WORD` can mean both `subcommand` and a backup of the application WORD, as it did in version
+ * 0.4.0. Call it before the subcommand's arguments are parsed. It asks the agent only if no argument follows WORD.
+ */
+export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io): Promise<void> {
+  const backup = subcommand.parent!;
+  const [word, ...rest] = backup.args;
+  // The group `offsite` has no flags of its own.
+  const command = subcommand.commands.length === 0 ? subcommand : backup;
+  const { operands, unknown } = command.parseOptions(rest);
+  if (operands.length > 0 || unknown.length > 0) return;
+  await applySettings(command, { io, wholeProgram: () => Promise.resolve(backup.parent!) });
+  const api = connectApi(command.opts() as unknown as ClientOptions, io);
+  try {
+    // Unlike the list of applications, this call also finds an application that is down.
+    await api.client(AppService).listBackups({ application: word });
+  } catch (error) {
+    // A token that may not see the application cannot back it up either.
+    const isAbsent = [Code.NotFound, Code.PermissionDenied].includes(ConnectError.from(error).code);
+    // Only `restore` replaces data, so the others may run without an answer.
+    if (isAbsent || word !== "restore") return;
+    throw apiError("Cannot restore", api, error);
+  }
+  const [purpose, words] = MEANINGS[subcommand.name()];
+  throw new UsageError(
+    `"backup ${word}" is ambiguous, because an application is named "${word}". Nothing was changed.\n` +
+      `To back up that application, run: hypercore backup create ${word}\n` +
+      `To ${purpose}, run: hypercore backup ${word} ${words}`,
+  );
+}
