@@ -27,17 +27,20 @@ const COUNTERS: Record<keyof Counters, [name: string, help: string]> = {
     "Streams closed at a limit: on all streams, on those of one address, or on their buffered bytes",
   ],
   probes: ["probes_total", "Nodes probed"],
-  probesFailed: ["probes_failed_total", "Probes without an answer"],
+  probesFailed: ["probes_failed_total", "Probes that got no response"],
   suspicions: ["suspicions_total", "Nodes suspected"],
-  refutations: ["refutations_total", "Times this node refuted a message about itself"],
+  refutations: ["refutations_total", "Times this node refuted a report that it had failed or left"],
   deaths: ["deaths_total", "Nodes declared dead"],
   conflicts: ["name_conflicts_total", "Names claimed by two running nodes"],
-  mergesRefused: ["merges_refused_total", "Push/pulls refused because of protocol versions"],
+  mergesRefused: [
+    "merges_refused_total",
+    "Full state exchanges rejected because of incompatible protocol versions",
+  ],
   broadcastsDropped: ["broadcasts_dropped_total", "Membership updates dropped because the queue was full"],
-  pushPulls: ["push_pulls_total", "Whole states exchanged"],
+  pushPulls: ["push_pulls_total", "Full state exchanges with other nodes"],
   acks: ["acks_received_total", "Acks received"],
-  nacks: ["nacks_received_total", "Nacks received: helpers that could not reach the target"],
-  implausible: ["incarnations_refused_total", "Incarnation numbers refused as implausibly high"],
+  nacks: ["nacks_received_total", "Replies from nodes that could not reach the target of an indirect probe"],
+  implausible: ["incarnations_refused_total", "Incarnation numbers rejected as implausibly high"],
   limited: [
     "requests_over_limit_total",
     "Nodes, indirect pings, name checks and streams dropped at a limit",
@@ -51,7 +54,7 @@ const COUNTERS: Record<keyof Counters, [name: string, help: string]> = {
 const SERF_COUNTERS: Record<keyof SerfCounters, [name: string, help: string]> = {
   userEvents: ["user_events_total", "User events delivered, this node's own included"],
   queries: ["queries_total", "Queries handled, this node's own included"],
-  queryAnswers: ["query_answers_total", "Acks and answers to queries received"],
+  queryAnswers: ["query_answers_total", "Acknowledgements and responses received for queries"],
   relays: ["relays_total", "Query responses relayed for other nodes"],
   limited: [
     "messages_over_limit_total",
@@ -72,7 +75,7 @@ export function registerMetrics(registry: MetricsRegistry, core: SerfCore, trans
   );
   registry.counter(
     "hypercore_gossip_times_refused_total",
-    "Lamport times refused as implausibly far ahead",
+    "Lamport times rejected as implausibly far ahead",
     () => core.timesRefused,
   );
   for (const [key, [name, help]] of Object.entries(SERF_COUNTERS)) {
@@ -80,7 +83,11 @@ export function registerMetrics(registry: MetricsRegistry, core: SerfCore, trans
   }
   const gauge = (name: string, help: string, read: () => number) =>
     registry.gauge(`hypercore_gossip_${name}`, help, read);
-  gauge("health_score", "Lifeguard's local health; 0 is healthy", () => memberlist.healthScore);
+  gauge(
+    "health_score",
+    "Local health score of the failure detector; 0 is healthy, and higher values slow its probes down",
+    () => memberlist.healthScore,
+  );
   gauge("members_alive", "Members that neither failed nor left", () => core.members.aliveCount);
   gauge("members_failed", "Members that failed", () => core.members.failed.size);
   gauge("members_left", "Members that left", () => core.members.left.size);

@@ -422,7 +422,7 @@ export class Serf implements AsyncDisposable {
 
   /** Stops this node. Without a preceding {@linkcode leave}, the other members consider it failed. */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#stop.abort(new SerfError("Cannot go on: this node is stopping"));
+    this.#stop.abort(new SerfError("Cannot use gossip: this node is stopping"));
     await this.#driver[Symbol.asyncDispose]();
     await this.#snapshot?.[Symbol.asyncDispose]();
   }

@@ -52,7 +52,7 @@ Deno.test("stopping a node ends its pending leaves and join retries", async () =
   const force = a.forceLeave("nobody");
   const leave = a.leave();
   const retry = a.retryJoin(["127.0.0.1:1"]);
-  const refused = assert.rejects(() => retry, new SerfError("Cannot go on: this node is stopping"));
+  const refused = assert.rejects(() => retry, new SerfError("Cannot use gossip: this node is stopping"));
   await a[Symbol.asyncDispose]();
   await Promise.all([force, leave, refused]);
   await a.leave();

@@ -189,7 +189,7 @@ export function subjectOf(entry: string): string {
 
 /** Returns the reason of a refusal for lack of these entries, with the way out. */
 export function notAllowed(...entries: string[]): string {
-  return `the node does not allow it; run there: ${allowCommand(...entries)}`;
+  return `the node does not allow it; run this on the node: ${allowCommand(...entries)}`;
 }
 
 /** Returns the shell command that adds entries. They are quoted, because root will paste what a Compose file has chosen. */

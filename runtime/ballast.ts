@@ -124,7 +124,10 @@ export class Ballast implements AsyncDisposable {
   /** Runs `work` under the lock. If files are missing afterwards, schedules an attempt to restore them. */
   async #exclusively(work: () => Promise<void>): Promise<void> {
     await this.#lock.runExclusive(work).catch((error) => {
-      this.#log.warn("cannot manage the ballast", { dir: this.#dir, reason: reasonOf(error) });
+      this.#log.warn("cannot maintain the files that reserve disk space for the agent", {
+        dir: this.#dir,
+        reason: reasonOf(error),
+      });
     });
     if (this.#isDisposed) clearTimeout(this.#timer);
     else if (this.#isFull || this.#lacksLargeFile) {

@@ -177,7 +177,7 @@ export class Http2Link {
     const lost = () => answered.reject(closed());
     using deadline = new AbortScope([], { timeoutMs: pingTimeoutMs, ignoresStalls: true });
     deadline.signal.addEventListener("abort", () => {
-      const silent = Object.assign(new Error("it does not answer"), { code: "ETIMEDOUT" });
+      const silent = Object.assign(new Error("it does not respond"), { code: "ETIMEDOUT" });
       answered.reject(silent);
       this.#failCalls(silent);
     });

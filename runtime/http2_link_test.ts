@@ -94,7 +94,7 @@ Deno.test("idle connections are closed, unresponsive ones are detected by pings"
   });
   assert.equal(other.isOpen, true);
   await time.tick(5);
-  await assert.rejects(time.run(other.request("GET", "/", {})), /it does not answer/);
+  await assert.rejects(time.run(other.request("GET", "/", {})), /it does not respond/);
   assert.equal(other.isOpen, false);
 });
 

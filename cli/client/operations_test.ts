@@ -6,7 +6,7 @@ import { withStatus } from "../io.ts";
 import type { Api } from "./mod.ts";
 import { RESTORING, showProgress } from "./operations.ts";
 
-const LINE = "shop_pg: catching up on n2, 100.0 MiB of 400.0 MiB, 10.0 MiB/s, 30s left\n";
+const LINE = "shop_pg: syncing the mirror on n2, 100.0 MiB of 400.0 MiB, 10.0 MiB/s, 30s left\n";
 
 function scene() {
   const amounts = { doneBytes: 100 << 20, totalBytes: 400 << 20, bytesPerSecond: 10 << 20 };

@@ -109,7 +109,7 @@ export class PacketCodec {
     const header = labelHeaderLength(packet);
     if (header === undefined) throw new DecodeError("packet", "it ends inside its label");
     if (!sameBytes(this.#labelHeader, packet, 0, header)) {
-      throw new DecodeError("packet", "its label is another cluster's");
+      throw new DecodeError("packet", "it has the label of another cluster");
     }
     return header === 0 ? packet : packet.subarray(header);
   }

@@ -93,7 +93,7 @@ export class StreamCodec {
       const header = labelHeaderLength(bytes);
       if (header === undefined) return undefined;
       if (!equalBytes(bytes.subarray(0, header), this.#labelHeader)) {
-        throw new DecodeError("stream", "its label is another cluster's");
+        throw new DecodeError("stream", "it has the label of another cluster");
       }
       at = header;
     }

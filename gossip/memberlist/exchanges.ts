@@ -51,7 +51,7 @@ export class Exchanges {
         return this.#try(to, { join, key: others[0], others: others.slice(1) }, done);
       }
       const { message } = result;
-      if (message?.kind !== "pushPull") return done("the answer is not a push/pull");
+      if (message?.kind !== "pushPull") return done("the response is not a state exchange");
       done(this.#merge({ ...message.message, join }, { answered: true }));
     });
   }

@@ -152,7 +152,7 @@ export class Driver implements AsyncDisposable {
       const error = this.#stop.signal.aborted
         ? "this node is stopping"
         : deadline.signal.aborted
-        ? `no answer within ${effect.timeoutMs} ms`
+        ? `no response within ${effect.timeoutMs} ms`
         : cause instanceof Error
         ? cause.message
         : String(cause);
@@ -270,7 +270,9 @@ export async function readMessage(
   try {
     for (;;) {
       const length = await stream.read(buffer);
-      if (length === null) throw new DecodeError("stream", "it ended early", { incomplete: true });
+      if (length === null) {
+        throw new DecodeError("stream", "the connection was closed early", { incomplete: true });
+      }
       budget?.take(length);
       taken += length;
       const message = reader.push(buffer.subarray(0, length));

@@ -77,7 +77,7 @@ Deno.test("incomplete stream messages share a memory budget", async () => {
     () => read([large.subarray(0, 100), large.subarray(100)]),
     /Cannot receive stream: the limit of/,
   );
-  await assert.rejects(() => read([ack.subarray(0, 60)]), /it ended early/);
+  await assert.rejects(() => read([ack.subarray(0, 60)]), /the connection was closed early/);
   assert.equal((await read([ack])).kind, "ack");
 });
 

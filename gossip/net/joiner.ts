@@ -93,7 +93,7 @@ export class Joiner {
         signal?.throwIfAborted();
         const pauseMs = backoffMs(retries, { firstMs: firstPauseMs, maxMs: longestPauseMs });
         const waitMs = Math.round(pauseMs * (0.5 + 0.5 * random.float()));
-        log.warn("cannot join yet, retrying", {
+        log.warn("cannot join the cluster yet, retrying", {
           tries: retries + 1,
           waitMs,
           reason: (error as Error).message,

@@ -152,7 +152,7 @@ Deno.test("clusters with different labels or keys do not merge", () => {
   bench.add("b", 1001, { label: "green" });
   bench.add("c", 1002, { keyring: new Keyring([OLD_KEY]) });
   bench.add("d", 1003, { label: "blue" });
-  assert.match(bench.join("b", "a")!, /label is another cluster's/);
+  assert.match(bench.join("b", "a")!, /has the label of another cluster/);
   assert.match(bench.join("c", "a")!, /Cannot decode/);
   assert.equal(bench.join("d", "a"), undefined);
 });

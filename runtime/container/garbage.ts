@@ -39,7 +39,7 @@ export async function collectGarbage(
     try {
       await work();
     } catch (error) {
-      context.log.error("cannot collect garbage", { what, error: String(error) });
+      context.log.error("cannot run the garbage collection of containers", { what, error: String(error) });
       failures.push(error);
     }
   };

@@ -28,10 +28,12 @@ export async function viewImages(
     const refusal = (reason: string) =>
       new RuntimeError("precondition", `Cannot mount image "${name}": ${reason}`);
     const dir = await layerDirectory(mounts);
-    if (dir === undefined) throw refusal(`the snapshotter "${snapshotter}" keeps no directories`);
+    if (dir === undefined) {
+      throw refusal(`the snapshotter "${snapshotter}" does not store layers as directories`);
+    }
     using layer = openRoot(dir);
     const entry = await layer.stat(IMAGE_ENTRY);
-    if (!entry?.isFile && !entry?.isDirectory) throw refusal(`it has no file or folder "${IMAGE_ENTRY}"`);
+    if (!entry?.isFile && !entry?.isDirectory) throw refusal(`it has no file or directory "${IMAGE_ENTRY}"`);
     views.paths.set(digest, `${dir}/${IMAGE_ENTRY}`);
     views.labels[`containerd.io/gc.ref.snapshot.${snapshotter}/${index}`] = key;
   }

@@ -57,7 +57,7 @@ export async function keepDisk(
       if (!isDone && !isNotFound(error)) throw error;
     }
   }, { absenceMs });
-  log.info("the disk of a removed container is kept", { id, snapshot: name });
+  log.info("keeping the disk image of a removed container", { id, snapshot: name });
   await removeKeptDisks(context, { nowMs });
 }
 
@@ -80,7 +80,7 @@ export async function removeKeptDisks(context: DiskContext, options: { nowMs: nu
     for (const key of [name, `${name}${LAYER_SUFFIX}`]) {
       await ignoreNotFound(client.snapshots.remove({ snapshotter, key }));
     }
-    log.info("removed the kept disk of a container", { snapshot: name });
+    log.info("deleted the disk image that was kept from a removed container", { snapshot: name });
   }
   return due.length;
 }

@@ -61,7 +61,10 @@ export class TaskMetrics {
     try {
       await this.#readFresh(id);
     } catch (error) {
-      this.#context.log.debug("cannot read the last metrics of a task", { id, error: String(error) });
+      this.#context.log.debug("cannot read the final resource usage of a container", {
+        id,
+        error: String(error),
+      });
     }
     const last = this.#last.get(id);
     if (last !== undefined) this.#remember(id, { ...last, isLast: true });

@@ -167,7 +167,7 @@ export class ContainerdEngine implements ContainerEngine {
       signal: options.signal,
       work: async (signal) => {
         const { vm, status, pid } = await this.get(id);
-        if (vm === undefined) return "it is no virtual machine";
+        if (vm === undefined) return "it is not a virtual machine";
         if (status !== "running" && status !== "suspended") return "it is not running";
         return await this.#context.vms.suspend(id, { pid, signal });
       },
@@ -180,7 +180,7 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const { status, pid } = await this.get(id);
         if (status === "running") return undefined;
-        if (status !== "suspended") return "its virtual machine has ended";
+        if (status !== "suspended") return "its virtual machine has exited";
         return await this.#context.vms.resume(id, { ...options, pid, signal });
       },
     });

@@ -101,7 +101,9 @@ export class OwnDisks {
       }
     } catch (error) {
       if (!isDiskFull(error)) throw error;
-      this.#log.warn("the disk of a container has little room for its next start", { id });
+      this.#log.warn("the disk of a container is nearly full, so the container's next start may fail", {
+        id,
+      });
     }
   }
 

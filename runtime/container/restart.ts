@@ -189,7 +189,9 @@ class Restart {
     const present = await findSnapshot(this.#context, id, signal);
     if (present !== undefined) return void (this.#mounts = present);
     this.#isDiskNew = true;
-    log.error("the writable layer of a container is missing, it gets an empty one", { id });
+    log.error("the writable layer of a container is missing, so the container restarts with an empty one", {
+      id,
+    });
     const digest = this.#record.imageDigest || undefined;
     const { chainId } = await images.ensure(image, { digest, signal, onProgress: this.#options.onPull });
     this.#record.chainId = chainId;
@@ -205,7 +207,10 @@ class Restart {
     this.#mounts = mounts;
     if (!isNew || this.#isDiskNew) return;
     this.#isDiskNew = true;
-    this.#context.log.error("the disk of a container is missing, it gets an empty one", { id });
+    this.#context.log.error(
+      "the disk of a container is missing, so the container restarts with an empty one",
+      { id },
+    );
   }
 
   async #attachNetwork(signal: AbortSignal): Promise<void> {

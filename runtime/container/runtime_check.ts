@@ -114,7 +114,7 @@ export class RuntimeCheck implements AsyncDisposable {
     if (hasResult && failure === before) return;
     if (failure === undefined && before !== undefined) log.info("this node can start containers again");
     if (failure !== undefined && before === undefined) {
-      log.error("this node takes no workloads", { reason: failure });
+      log.error("this node accepts no workloads, because it cannot start containers", { reason: failure });
     }
     this.#onResult?.(failure);
   }

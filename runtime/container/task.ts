@@ -68,7 +68,7 @@ export async function createTask(
       if (mayBeOfRuntime(error)) await context.onRuntimeFailure?.();
       throw error;
     }
-    log.warn("removing the directory of an earlier task", { id, bundle });
+    log.warn("removing a directory that an earlier run of this container left behind", { id, bundle });
     await endLostProcesses(context, id, { isOurs: true });
     await removeBundle(bundle);
     return await create();

@@ -50,7 +50,9 @@ export async function runTrial(engine: EngineContext, signal: AbortSignal): Prom
       signal,
       timeoutMs: NO_TIMEOUT,
     });
-    if (exitStatus !== 0) throw new RuntimeError("failed", `its program has ended with code ${exitStatus}`);
+    if (exitStatus !== 0) {
+      throw new RuntimeError("failed", `the test container exited with code ${exitStatus}`);
+    }
   } finally {
     // After a failure here, garbage collection removes the rest.
     await remove();

@@ -69,7 +69,7 @@ Deno.test("a missing or unresponsive socket is an error with a reason", async ()
     await fails(
       client.version.version({}),
       "timeout",
-      /^Cannot ask containerd for its version: containerd did not answer in time/,
+      /^Cannot ask containerd for its version: containerd did not respond in time/,
     );
     await fails(client.version.version({}, { timeoutMs: 20 }), "timeout");
     const abort = new AbortController();

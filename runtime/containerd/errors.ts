@@ -33,12 +33,12 @@ export function runtimeErrorFromConnect(error: unknown, call: FailedCall): Runti
   if (isConnectionLoss(failure)) {
     return new RuntimeError(
       "unavailable",
-      `Cannot ${call.what}: containerd at ${call.socket} does not answer (${failure.rawMessage})`,
+      `Cannot ${call.what}: containerd at ${call.socket} does not respond (${failure.rawMessage})`,
       { cause: error },
     );
   }
   if (failure.code === Code.DeadlineExceeded) {
-    return new RuntimeError("timeout", `Cannot ${call.what}: containerd did not answer in time`, {
+    return new RuntimeError("timeout", `Cannot ${call.what}: containerd did not respond in time`, {
       cause: error,
     });
   }

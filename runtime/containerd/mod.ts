@@ -119,7 +119,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
   kill(): void {
     const { pid } = this;
     if (pid === undefined || this.#isRestarting) return;
-    this.#options.log.warn("containerd does not answer, killing it", { pid });
+    this.#options.log.warn("containerd does not respond, killing it", { pid });
     signalProcess(pid, "SIGKILL");
   }
 
@@ -188,7 +188,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
     const process = await this.#private.start();
     if (cgroup === undefined) return process;
     await moveToCgroup(process.pid, cgroup).catch((error) =>
-      log.warn("containerd stays in the agent's cgroup", { error: reasonOf(error) })
+      log.warn("cannot move containerd out of the agent's cgroup", { error: reasonOf(error) })
     );
     return process;
   }
@@ -211,7 +211,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
         if (signal.aborted) return;
         if (performance.now() - startedMs > STEADY_MS) retries = 0;
         const pauseMs = backoffMs(retries, RESTART_BACKOFF);
-        log.warn("containerd ended, starting it again", { pid: process?.pid, pauseMs });
+        log.warn("containerd exited, restarting it", { pid: process?.pid, pauseMs });
         await sleep(pauseMs, signal).catch(() => {});
         if (signal.aborted) return;
         startedMs = performance.now();
@@ -233,7 +233,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
       return this.#process;
     } catch (error) {
       if (!this.#stopped.signal.aborted) {
-        this.#options.log.error("cannot start containerd again", {
+        this.#options.log.error("cannot restart containerd", {
           error: error instanceof Error ? error.message : error,
         });
         if (this.#process !== undefined) await this.#private.stop(this.#process);
@@ -260,7 +260,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
       if (signal.aborted) {
         throw new RuntimeError("canceled", "Cannot start containerd: canceled", { cause: signal.reason });
       }
-      const reason = dead.signal.aborted ? "it ended" : "it does not answer";
+      const reason = dead.signal.aborted ? "it ended" : "it does not respond";
       throw new RuntimeError(
         "failed",
         `Cannot start containerd: ${reason}; ${this.#private.logFile} ends with: ${await this.#private

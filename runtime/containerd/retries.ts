@@ -64,7 +64,7 @@ export async function waitUntilReady(
     if (deadline.signal.aborted) {
       throw new RuntimeError(
         "timeout",
-        `Cannot reach containerd at "${client.socket}": no answer within ${options.timeoutMs} ms`,
+        `Cannot reach containerd at "${client.socket}": no response within ${options.timeoutMs} ms`,
       );
     }
     await sleep(PROBE_INTERVAL_MS, options.signal);

@@ -63,7 +63,7 @@ Deno.test("no private containerd replaces an existing one that is down for a mom
   }
   await containerd[Symbol.asyncDispose]();
   await using next = there.supervisor({ socket: containerd.socket, startTimeoutMs: 100 });
-  await assert.rejects(next.start(), /Cannot reach containerd at ".*": no answer within 100 ms/);
+  await assert.rejects(next.start(), /Cannot reach containerd at ".*": no response within 100 ms/);
   await assert.rejects(Deno.stat(`${there.dir}/data/containerd`), Deno.errors.NotFound);
 });
 

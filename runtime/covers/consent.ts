@@ -23,16 +23,16 @@ export class CoverConsent {
     ).find((each) => overlaps(locationOf(each)));
     if (other?.application === this.application && locationOf(other) === path) return undefined;
     if (other !== undefined) {
-      return `${locationOf(other)} is a covered folder of ${other.application}`;
+      return `${locationOf(other)} is a managed directory of ${other.application}`;
     }
     const reserved = [await Deno.realPath(this.store.dataDir), DOCKER_DIR].find(overlaps);
     if (reserved !== undefined) return `it overlaps ${reserved}`;
-    if (isSystemPath(path)) return "it belongs to the system";
+    if (isSystemPath(path)) return "it is a system directory";
     if ((await follow(path, [])).path !== path) return "its path has a symbolic link";
-    if ((await Deno.lstat(path).catch(ignoreMissing))?.isDirectory === false) return "it is not a folder";
+    if ((await Deno.lstat(path).catch(ignoreMissing))?.isDirectory === false) return "it is not a directory";
     if (!await exists("/dev/fuse")) return 'the machine lacks /dev/fuse; run "modprobe fuse"';
     if (await isOnNetwork(path)) {
-      return "its file system needs the network, so a shutdown would show it empty";
+      return "it is on a network file system, so services would see it empty during a shutdown";
     }
     const inner = mountsAt(path).at(1);
     return inner && `a file system is mounted at ${inner.path}`;

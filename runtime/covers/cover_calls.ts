@@ -83,7 +83,7 @@ export class CoverCalls {
     const { open, ioctl } = libc;
     const flags = new Uint32Array(2);
     using opened = this.#own(
-      "open a folder",
+      "open a directory",
       open(cString(directory.path), constants.O_DIRECTORY | O_CLOEXEC),
     );
     if (ioctl(opened.fd, FS_IOC_GETFLAGS, flags) < 0) return;

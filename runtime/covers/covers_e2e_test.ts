@@ -83,7 +83,7 @@ Deno.test("a covered path follows no link in its parents", async () => {
   mounts.unblock(cover);
   assert.equal((await blockCovers(store.dataDir)).length, 1);
   assert.match((await consent.obstacle(`${dir}/site 1/more`))!, /symbolic link/);
-  assert.match((await consent.obstacle(`${cover.path}/inner`))!, /is a covered folder/);
+  assert.match((await consent.obstacle(`${cover.path}/inner`))!, /is a managed directory/);
   assert.match((await consent.obstacle(volume))!, /overlaps/);
 });
 
@@ -93,7 +93,7 @@ Deno.test("a covered path is sealed only once no program can write there", async
   await site.show();
   await using user = new OpenShell(), service = OpenShell.unshared("slave");
   for (const each of [user, service]) await each.run(`cd '${path}'; exec 3>>log`);
-  await assert.rejects(mounts.seal(cover), /what bash \(pid \d+\).* still writes there/);
+  await assert.rejects(mounts.seal(cover), /: bash \(pid \d+\).* is still writing there/);
   assert.equal(await site.photo(), "live");
   await user.run("exec 3>&-");
   await assert.rejects(
@@ -123,7 +123,7 @@ Deno.test("a program that writes to a renamed volume prevents the seal", async (
   await using service = OpenShell.unshared("private");
   await service.run(`cd '${site.path}'; exec 3>>log`);
   await shell('mv "$1" "$1.renamed"', site.volume);
-  await assert.rejects(site.mounts.seal(site.cover), /still writes there/);
+  await assert.rejects(site.mounts.seal(site.cover), /is still writing there/);
 });
 
 Deno.test("a path does not lead to its cover below a renamed or covered parent", async () => {
@@ -292,7 +292,7 @@ Deno.test("the root of a user namespace can neither reach nor plant a folder of 
   await shell('umask 077; mkdir -p "$1/draft"', `${planted}/${ORIGINALS}`);
   for (let attempt = 0; attempt < 2; attempt++) {
     await open(own);
-    await assert.rejects(open(planted), /others than root/);
+    await assert.rejects(open(planted), /users other than root/);
   }
   for (const command of ["ls", "chown 0", "chmod 777"]) {
     assert.match(

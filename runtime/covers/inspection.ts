@@ -43,7 +43,10 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
     using _lock = await store.lock(id);
     if (!await exists(original)) return; // it is back at its path
     await shutOutShells(original).catch((error) =>
-      log.warn("cannot shut programs out of an original folder", { path, reason: reasonOf(error) })
+      log.warn("cannot block access to the old directory that a managed directory has replaced", {
+        path,
+        reason: reasonOf(error),
+      })
     );
   }
   if (mountsOfCover(cover).live === undefined) return;

@@ -80,5 +80,5 @@ export function openMount({ id, path }: HostMount): ForeignFile {
   const opened = openWithoutLinks(path);
   if (mountId(opened.fd) === id) return opened;
   opened[Symbol.dispose]();
-  throw new RuntimeError("unavailable", `Cannot open the mount at "${path}": another one has taken its path`);
+  throw new RuntimeError("unavailable", `Cannot open the mount at "${path}": another mount has replaced it`);
 }

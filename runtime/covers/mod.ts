@@ -43,12 +43,12 @@ export class CoverMounts {
     const { id, application, isMountPoint } = cover;
     const path = locationOf(cover);
     if (!existsSync(path)) {
-      throw refusal(cover, "it is missing; mount its disk, or else create it as an empty folder");
+      throw refusal(cover, "it is missing; mount its disk, or else create it as an empty directory");
     }
     using parent = openWithoutLinks(dirname(path));
     using bare = parent.open(basename(path));
     if (!isMountPoint && (hasDiskAt(path) || !isBare(bare))) {
-      throw refusal(cover, "the path leads to other files; unmount them, or move them away");
+      throw refusal(cover, "other files are at that path now; unmount them, or move them away");
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
@@ -167,7 +167,7 @@ export class CoverMounts {
     }
     throw new RuntimeError(
       "precondition",
-      `Cannot use "${path}/${ORIGINALS}": others than root may have access to it; rename it`,
+      `Cannot use "${path}/${ORIGINALS}": users other than root may have access to it; rename it`,
     );
   }
 
@@ -213,15 +213,15 @@ function ignoreAbsentFiles(error: unknown): undefined {
 
 /** Returns why a path cannot be covered. */
 export function refusal({ path }: VolumeAtPath, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot show the live files at "${path}": ${reason}`);
+  return new RuntimeError("precondition", `Cannot mount the managed directory "${path}": ${reason}`);
 }
 
 function busy(cover: Cover, programs: readonly string[]): RuntimeError {
-  const who = programs.join(", ") || "a program of the machine";
+  const who = programs.join(", ") || "a program on this machine";
   return new RuntimeError(
     "precondition",
-    `Cannot take the files away from "${
+    `Cannot unmount the managed directory "${
       locationOf(cover)
-    }": what ${who} still writes there would be lost; end that, and try again`,
+    }": ${who} is still writing there, and those writes would be lost; stop it, and try again`,
   );
 }

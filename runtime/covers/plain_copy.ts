@@ -181,7 +181,9 @@ export class PlainCopy implements Disposable {
     const cover = this.#cover = (await this.#store.list()).find((each) =>
       each.isTaken && locationOf(each) === path
     );
-    if (cover?.successor !== undefined) throw this.#refusal("the agent is completing its release; try again");
+    if (cover?.successor !== undefined) {
+      throw this.#refusal("the agent is still converting it back to a plain directory; try again");
+    }
     if (cover !== undefined) mounts.block(cover);
     const [outer, other] = mountsAt(path);
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
@@ -205,7 +207,7 @@ export class PlainCopy implements Disposable {
       mounts.calls.openOrCreate({ parent: this.#originals, name: this.#draftName }),
     );
     if (!await this.#held.use(await Deno.open(this.#draft.path)).tryLock(true)) {
-      throw this.#refusal("another command is writing it; wait for its end");
+      throw this.#refusal("another command is writing to it; wait until that command has finished");
     }
   }
 
@@ -240,7 +242,9 @@ export class PlainCopy implements Disposable {
     const isFolder = this.#cover !== undefined ||
       (await target.parent.stat(target.name) ?? info)?.isDirectory;
     if (isFolder ? info?.isDirectory : info?.isFile) return { parent, name };
-    throw this.#refusal(`the volume ${this.destination.volume} has no such ${isFolder ? "folder" : "file"}`);
+    throw this.#refusal(
+      `the volume ${this.destination.volume} has no such ${isFolder ? "directory" : "file"}`,
+    );
   }
 
   /** Replaces an entry. It is missing for an instant, but never empty. */

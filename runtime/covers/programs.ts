@@ -95,7 +95,7 @@ async function visitHandles(
     throw new RuntimeError("failed", `Cannot list the open files: ${reasonOf(cause)}`, { cause });
   });
   if (code === 0 || code === SOME_FAILED) return;
-  throw new RuntimeError("failed", `Cannot list the open files: xargs exits with ${code}`);
+  throw new RuntimeError("failed", `Cannot list the open files: xargs exited with code ${code}`);
 }
 
 /** In a detached mount, the kernel names a file by its path below that mount. */

@@ -31,9 +31,12 @@ export class CoverTransitions {
     const inner = mountsAt(path).at(1);
     if (inner !== undefined) throw refusal(pending, `a file system is mounted at ${inner.path}`);
     const found = await Deno.lstat(path).catch(ignoreMissing);
-    if (found?.isDirectory === false) throw refusal(pending, "it is not a folder");
+    if (found?.isDirectory === false) throw refusal(pending, "it is not a directory");
     if ((found === undefined && inode !== undefined) || (pending.isMountPoint && !hasDiskAt(path))) {
-      throw refusal(pending, "it is missing; mount its disk, or undo the renaming of a folder around it");
+      throw refusal(
+        pending,
+        "it is missing; mount its disk, or give a renamed parent directory its old name back",
+      );
     }
     const cover: Cover = { ...pending, isMountPoint: hasDiskAt(path), original: undefined };
     using root = openRoot("/");

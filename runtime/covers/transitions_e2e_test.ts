@@ -251,7 +251,7 @@ Deno.test("a missing bare folder is never created, and other files are never hid
   assert.deepEqual(mountsOfCover(cover), {});
   assert.match((await blockCovers(dataDir))[0], /it is missing; mount its disk/);
   assert.equal(await shell('mkdir "$1" "$1/other"', path), "");
-  assert.match((await blockCovers(dataDir))[0], /leads to other files/);
+  assert.match((await blockCovers(dataDir))[0], /other files are at that path/);
   await Deno.remove(`${path}/other`);
   await site.restart();
   assert.equal(await site.sh(FILES), AS_BEFORE);

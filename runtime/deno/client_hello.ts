@@ -48,7 +48,9 @@ export async function readClientHello(conn: Pick<Deno.Conn, "read">): Promise<Cl
 
 function serverNameOf(bytes: Uint8Array): string {
   const message = new Fields(bytes);
-  if (message.number(1) !== CLIENT_HELLO) throw new Deno.errors.InvalidData("the message is no ClientHello");
+  if (message.number(1) !== CLIENT_HELLO) {
+    throw new Deno.errors.InvalidData("the first message is not a TLS ClientHello");
+  }
   const hello = message.vector(3);
   hello.take(FIXED_BYTES);
   for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // session, cipher suites, compression methods
@@ -100,7 +102,9 @@ async function readExactly(conn: Pick<Deno.Conn, "read">, count: number): Promis
   const bytes = new Uint8Array(count);
   for (let filled = 0; filled < count;) {
     const added = await conn.read(bytes.subarray(filled));
-    if (added === null) throw new Deno.errors.UnexpectedEof("the client has left during the TLS handshake");
+    if (added === null) {
+      throw new Deno.errors.UnexpectedEof("the client disconnected during the TLS handshake");
+    }
     filled += added;
   }
   return bytes;

@@ -105,7 +105,7 @@ function trySetOptions(
 ): void {
   // Two separate calls, because a call ends at the first option that fails: an unsupported additional option must not prevent the
   // default options.
-  for (const [each, text] of [[OPTIONS, consequence], [options, "a socket option is not set"]] as const) {
+  for (const [each, text] of [[OPTIONS, consequence], [options, "cannot set a socket option"]] as const) {
     if (each.length === 0) continue;
     try {
       setOptionsOnListeners(port, each);

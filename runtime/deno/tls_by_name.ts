@@ -100,7 +100,9 @@ export class TlsByName {
     await new Promise((resolve) => globalThis.process.nextTick(resolve));
     wire.push(records);
     await this.#receiveUntil(() => this.#isSecure);
-    if (!this.#isSecure) throw new Deno.errors.UnexpectedEof("the client has left during the TLS handshake");
+    if (!this.#isSecure) {
+      throw new Deno.errors.UnexpectedEof("the client disconnected during the TLS handshake");
+    }
     return { alpnProtocol: socket.alpnProtocol || null };
   }
 

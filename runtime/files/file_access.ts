@@ -104,7 +104,7 @@ export function checkTar(
   if (isExact && /padding with zeros$/m.test(errors)) {
     throw new RuntimeError(
       "precondition",
-      "it has shrunk meanwhile, or is a file of the kernel; read it with a command",
+      'it shrank while being read, or is a virtual file such as those in /proc; read it with "hypercore exec"',
     );
   }
   const lines = errors.split("\n").filter((line) => line !== "");

@@ -44,7 +44,7 @@ export async function openHostRoot(
   } catch {
     // There is no such process any more.
   }
-  throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has ended`);
+  throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has exited`);
 }
 
 /** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. Programs that write run in `cgroup`. */

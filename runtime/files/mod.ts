@@ -144,7 +144,7 @@ export class ContainerFiles implements FileAccess {
     const ended = new AbortController();
     const watch = new AbortController();
     const scope = new AbortScope([signal, ended.signal]);
-    const end = () => ended.abort(new RuntimeError("precondition", "it has ended meanwhile"));
+    const end = () => ended.abort(new RuntimeError("precondition", "the container has exited meanwhile"));
     this.#context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal: watch.signal })
       .then(end, (error) => isNotFound(error) ? end() : ended.abort(error));
     return {

@@ -141,7 +141,7 @@ export async function unpackFolder(
       entry.resume();
     }
   } catch (cause) {
-    throw new RuntimeError("invalid", `Cannot unpack a folder: ${(cause as Error).message}`, { cause });
+    throw new RuntimeError("invalid", `Cannot unpack a directory: ${(cause as Error).message}`, { cause });
   }
 }
 

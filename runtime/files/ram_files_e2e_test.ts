@@ -81,7 +81,7 @@ Deno.test("an archive cannot write outside its folder, or have entries that are 
       await Deno.mkdir(dir);
       await assert.rejects(unpackFolder(await archiveOf(...entries), { dir, uid: 0, gid: 0 }), {
         code: "invalid",
-        message: /^Cannot unpack a folder: /,
+        message: /^Cannot unpack a directory: /,
       });
     }
     assert.deepEqual(

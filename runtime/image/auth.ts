@@ -180,13 +180,13 @@ async function askHelper(
     if (signal?.aborted) {
       throw new RuntimeError("canceled", `Cannot ask credential helper "${helper}": canceled`);
     }
-    if (deadline.signal.aborted) return refuse(`no answer within ${HELPER_TIMEOUT_MS} ms`);
+    if (deadline.signal.aborted) return refuse(`no response within ${HELPER_TIMEOUT_MS} ms`);
     if (code !== 0) {
       return /credentials not found/i.test(text) ? undefined : refuse(`exit code ${code}`);
     }
     const { Username, Secret } = JSON.parse(text) as { Username?: unknown; Secret?: unknown };
     if (typeof Username !== "string" || typeof Secret !== "string") {
-      return refuse("its answer has no Username and Secret");
+      return refuse("its output has no Username and Secret");
     }
     return Username === "<token>"
       ? { kind: "identity-token", token: Secret }
@@ -194,7 +194,7 @@ async function askHelper(
   } catch (cause) {
     if (cause instanceof RuntimeError) throw cause;
     if (cause instanceof Deno.errors.NotFound) return refuse(`${program} is not on PATH`, cause);
-    if (cause instanceof SyntaxError) return refuse("its answer is not JSON");
+    if (cause instanceof SyntaxError) return refuse("its output is not JSON");
     return refuse((cause as Error).message, cause);
   }
 }
@@ -286,7 +286,7 @@ async function readToken(
   if (response.status === 401 || response.status === 403) {
     const reason = context.kind === "anonymous"
       ? "the repository does not exist, or needs a login"
-      : "the credentials were refused";
+      : "the credentials were rejected";
     return refuse(`${reason} (status ${response.status})`, "unauthenticated");
   }
   if (response.status !== 200) return refuse(`status ${response.status}`, "unavailable");
@@ -295,11 +295,11 @@ async function readToken(
     body = JSON.parse(text) as Record<string, unknown> | null;
   } catch {
     // The body may contain a token, so it is not quoted.
-    return refuse("the answer is not JSON", "unavailable");
+    return refuse("the response is not JSON", "unavailable");
   }
   const token = body?.token || body?.access_token;
   if (typeof token !== "string" || !/^[\x21-\x7e]+$/.test(token)) {
-    return refuse("the answer holds no token", "unavailable");
+    return refuse("the response contains no token", "unavailable");
   }
   // Many servers omit `expires_in` or send zero. The time of issue is ignored, because clocks differ.
   const lifetimeMs = Number(body?.expires_in) * 1000;

@@ -52,7 +52,7 @@ export function decoded(
   } catch (cause) {
     throw new RuntimeError(
       "invalid",
-      `Cannot read an answer in content coding "${options.coding}": ${(cause as Error).message}`,
+      `Cannot read a response with the content encoding "${options.coding}": ${(cause as Error).message}`,
       { cause },
     );
   }

@@ -267,7 +267,7 @@ class WriteSession implements Disposable {
   async ask(request: MessageInitShape<typeof WriteContentRequestSchema>): Promise<WriteContentResponse> {
     this.#next.resolve(request);
     const { value, done } = await this.#answers.next();
-    if (done) throw new RuntimeError("unavailable", "Cannot store content: containerd ended the stream");
+    if (done) throw new RuntimeError("unavailable", "Cannot store content: containerd closed the stream");
     return value;
   }
 

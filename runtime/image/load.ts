@@ -116,7 +116,7 @@ class Load {
     if (named.length === 0) {
       throw new RuntimeError(
         "invalid",
-        "Cannot load the image archive: it holds no image with a name; give one by --name",
+        "Cannot load the image archive: it contains no named image; give a name with --name",
       );
     }
     const names = imageNames(named.map(({ name }) => name), given);
@@ -352,14 +352,14 @@ export function imageNames(images: readonly ArchivedName[], given: string | unde
   if (given === undefined) {
     return images.map(({ references, tag }) => {
       if (references.length > 0) return references.map((reference) => parseReference(reference).name);
-      throw refusal(`its image has only the tag "${tag}"; give a name by --name REPOSITORY`);
+      throw refusal(`its image has only the tag "${tag}"; give a name with --name REPOSITORY`);
     });
   }
   const wanted = parseReference(given);
   const hasTag = given.lastIndexOf(":") > given.lastIndexOf("/");
   if (hasTag && images.length > 1) {
     throw refusal(
-      `it holds ${images.length} images; give a name without a tag, so that each keeps its own tag`,
+      `it contains ${images.length} images; give a name without a tag, so that each keeps its own tag`,
     );
   }
   const names = images.map(({ references, tag }) => {

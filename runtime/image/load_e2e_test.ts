@@ -145,7 +145,7 @@ Deno.test("a given name replaces those in an archive", async (t) => {
     await t.step(what, async () => assert.deepEqual(await load(tar, name), names));
   }
   const refused: [string, Uint8Array, string | undefined, RegExp][] = [
-    ["a tag alone", tagged("latest"), undefined, /only the tag "latest"; give a name by --name/],
+    ["a tag alone", tagged("latest"), undefined, /only the tag "latest"; give a name with --name/],
     ["one name for several", both, "own:1", /holds 2 images; give a name without a tag/],
     [
       "one tag for several",
@@ -223,8 +223,8 @@ Deno.test("an invalid archive is rejected and leaves nothing behind", async (t) 
     ["no tar", new TextEncoder().encode("no tar ".repeat(200)), /Cannot load/],
     ["cut off", tar.slice(0, tar.length / 2 | 0), /Cannot load/],
     ["cut off, gzip", compress(tar, "gzip").slice(0, 500), /Cannot load/],
-    ["no images", writeTar({ a: { content: "a" } }), /no image with a name/],
-    ["no names", ociLayoutTar([{ image }]), /no image with a name/],
+    ["no images", writeTar({ a: { content: "a" } }), /no named image/],
+    ["no names", ociLayoutTar([{ image }]), /no named image/],
     ["a bad name", ociLayoutTar([{ image, name: "UP/per/CASE" }]), /Cannot use image/],
     [
       "climbing path",

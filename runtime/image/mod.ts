@@ -235,7 +235,7 @@ export class ImageStore implements AsyncDisposable {
       return await this.#context.registry.resolve(reference, deadline.signal);
     } catch (cause) {
       if (signal?.aborted || !deadline.signal.aborted) throw cause;
-      const reason = `no usable answer within ${RESOLVE_MS / 1000} s`;
+      const reason = `no usable response within ${RESOLVE_MS / 1000} s`;
       throw new RuntimeError("unavailable", `Cannot reach registry "${reference.registry}": ${reason}`, {
         cause,
       });

@@ -62,7 +62,7 @@ Deno.test("docker-registry with a password: credentials from config.json and fro
   });
   await t.step("wrong", async () => {
     await Deno.writeTextFile(file, JSON.stringify({ auths: { [registry.host]: { auth: btoa("user:no") } } }));
-    await assert.rejects(store.ensure(name), refusal("unauthenticated", /refuses the credentials/));
+    await assert.rejects(store.ensure(name), refusal("unauthenticated", /rejected the credentials/));
     await bench.assertEmpty();
   });
   await t.step("config.json", async () => {

@@ -498,7 +498,7 @@ function temporaryFailure({ status, headers }: Response, server: string): Transi
   if (status < 500 && status !== 408 && status !== 429) return undefined;
   const afterMs = parseRetryAfter(headers.get("retry-after"), Date.now());
   const hint = status === 429 ? " (too many requests; a login can raise the limit)" : "";
-  return new TransientError(`${server} answers with status ${status}${hint}`, { afterMs, isAnswer: true });
+  return new TransientError(`${server} responded with status ${status}${hint}`, { afterMs, isAnswer: true });
 }
 
 /**
@@ -523,7 +523,7 @@ export function refusal(
     const reason = authorization === undefined
       ? "the registry requires credentials"
       : isLogin || authorization === "password"
-      ? "the registry refuses the credentials"
+      ? "the registry rejected the credentials"
       // Registries do not reveal which of these it is.
       : `the repository does not exist, or ${
         authorization === "anonymous" ? "needs a login" : "the credentials give no access to it"
@@ -538,5 +538,5 @@ export function refusal(
       }`,
     );
   }
-  return new RuntimeError("failed", `${what}: the registry answers with status ${status}`);
+  return new RuntimeError("failed", `${what}: the registry responded with status ${status}`);
 }

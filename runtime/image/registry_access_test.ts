@@ -30,7 +30,7 @@ Deno.test("wrong and missing credentials are distinguished", async () => {
   );
   using wrong = new TestRegistryClient({ login: SECRET });
   await assert.rejects(wrong.manifest(name), (error: unknown) => {
-    refusal("unauthenticated", /refuses the credentials/)(error);
+    refusal("unauthenticated", /rejected the credentials/)(error);
     assert.doesNotMatch((error as Error).message, /pass\b/);
     return true;
   });
@@ -43,11 +43,11 @@ Deno.test("a login is accepted exactly if the registry accepts the credentials",
     using right = new TestRegistryClient({ login: SECRET });
     await right.client.check(registry.host);
     using wrong = new TestRegistryClient({ login: { ...SECRET, password: "guess" } });
-    await assert.rejects(wrong.client.check(registry.host), refusal("unauthenticated", /refuse/));
+    await assert.rejects(wrong.client.check(registry.host), refusal("unauthenticated", /rejected/));
     registry.fault = () => ({ kind: "status", status: 404 });
     await assert.rejects(
       right.client.check(registry.host),
-      refusal("failed", /^Cannot log in to registry "[^"]+": the registry answers with status 404$/),
+      refusal("failed", /^Cannot log in to registry "[^"]+": the registry responded with status 404$/),
     );
   }
 });
@@ -122,7 +122,7 @@ Deno.test("a token service that is overloaded for a moment does not end a downlo
   registry.fault = ({ kind }) => kind === "token" ? { kind: "status", status: 503 } : undefined;
   await assert.rejects(
     client.manifest(name),
-    refusal("unavailable", /the token service answers with status 503/),
+    refusal("unavailable", /the token service responded with status 503/),
   );
 });
 
@@ -166,7 +166,7 @@ Deno.test("tokens are requested per repository and cached until they expire", as
       refusal("unauthenticated", /or needs a login \(status 401/),
     );
     using wrong = new TestRegistryClient({ login: { kind: "identity-token", token: "no" } });
-    await assert.rejects(wrong.manifest(name), refusal("unauthenticated", /credentials were refused/));
+    await assert.rejects(wrong.manifest(name), refusal("unauthenticated", /credentials were rejected/));
   });
 });
 

@@ -33,7 +33,7 @@ Deno.test("manifests with an unrequested content coding are decoded", async (t) 
   await t.step("a manifest that is too large after decompression is rejected", async () => {
     const bomb = gzipSync(new Uint8Array(MAX_MANIFEST_BYTES + 1));
     registry.fault = () => ({ kind: "replace", bytes: bomb, headers: { "content-encoding": "gzip" } });
-    await assert.rejects(client.manifest(name), refusal("invalid", /content coding "gzip"/));
+    await assert.rejects(client.manifest(name), refusal("invalid", /content encoding "gzip"/));
   });
 });
 

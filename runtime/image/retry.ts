@@ -129,7 +129,7 @@ export class StallGuard implements Disposable {
 
   [Symbol.dispose](): void {
     clearInterval(this.#timer);
-    this.#controller.abort(new TransientError("the exchange has ended"));
+    this.#controller.abort(new TransientError("the request has already finished"));
   }
 
   readonly #check = () => {

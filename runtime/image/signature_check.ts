@@ -82,7 +82,7 @@ async function ask(
     }
   } catch (error) {
     signal?.throwIfAborted();
-    return deadline.signal.aborted ? `no answer within ${SIGNATURE_TIMEOUT_MS} ms` : reasonOf(error);
+    return deadline.signal.aborted ? `no response within ${SIGNATURE_TIMEOUT_MS} ms` : reasonOf(error);
   }
 }
 
@@ -110,8 +110,8 @@ class SignerSearch {
     const signer = this.#keys.find(({ key }) => isSignedBy(key, signature));
     const digests = signer === undefined ? [] : approvedDigests(signature);
     if (digests.includes(this.#digest)) this.signer = signer;
-    else if (digests.length > 0) this.reason = `the one in the registry is for ${digests[0]}`;
-    else if (signer !== undefined) this.reason = "the one in the registry is an attestation";
+    else if (digests.length > 0) this.reason = `the signature in the registry is for ${digests[0]}`;
+    else if (signer !== undefined) this.reason = "the signature in the registry is an attestation";
     else if (this.reason === "the registry has none") this.reason = "those in the registry are by other keys";
     return this.signer !== undefined;
   }

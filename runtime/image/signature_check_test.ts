@@ -94,7 +94,7 @@ const refused: Record<string, [(registry: FaultRegistry) => void, RegExp]> = {
       const signatures = simpleSignatures({ digest: OLDER, signer: RELEASE });
       putTagged(registry, "web", { digest: DIGEST, signatures });
     },
-    new RegExp(`^the one in the registry is for ${OLDER}$`),
+    new RegExp(`^the signature in the registry is for ${OLDER}$`),
   ],
   "of another image in a bundle": [
     (registry) => {
@@ -108,7 +108,7 @@ const refused: Record<string, [(registry: FaultRegistry) => void, RegExp]> = {
       putTagged(registry, "web", { digest: DIGEST, signatures });
       putReferrers(registry, "web", { digest: DIGEST, signatures: [ATTESTATION] });
     },
-    /^the one in the registry is an attestation$/,
+    /^the signature in the registry is an attestation$/,
   ],
   "with a replaced payload": [
     (registry) => {

@@ -169,7 +169,10 @@ class ClientSession extends PipedProcess {
     try {
       if (!this.hasEnded) await this.closeStdin();
     } catch (error) {
-      this.#log.warn("cannot end the input of a process", { pid: this.pid, error: reasonOf(error) });
+      this.#log.warn("cannot close the standard input of a process", {
+        pid: this.pid,
+        error: reasonOf(error),
+      });
     }
   }
 

@@ -190,7 +190,7 @@ export async function killGroup(
   try {
     if (await isProcessOf(containerId, pid)) Deno.kill(-await ownGroupOf(pid), "SIGKILL");
   } catch (error) {
-    log.debug("an exec'd process is gone", { containerId, execId, error: reasonOf(error) });
+    log.debug("a process that exec started has disappeared", { containerId, execId, error: reasonOf(error) });
   }
 }
 
@@ -201,7 +201,11 @@ async function abandon(process: TaskProcess, log: Log): Promise<void> {
     await process.delete(UNDO_TIMEOUT_MS);
   } catch (error) {
     const { containerId, execId } = process;
-    log.warn("cannot remove an exec'd process", { containerId, execId, error: String(error) });
+    log.warn("cannot clean up after a process that exec started", {
+      containerId,
+      execId,
+      error: String(error),
+    });
   }
 }
 
@@ -271,7 +275,7 @@ export class ExecSession extends PipedProcess {
         if (this.#options.endsGroup) await killGroup(this.#options.process, this.#options);
         await this.#options.process.kill(SIGKILL);
       } catch (error) {
-        this.#options.log.warn("cannot kill an exec'd process", this.#fields(error));
+        this.#options.log.warn("cannot kill a process that exec started", this.#fields(error));
       }
     }
     const timer = setTimeout(() => this.#options.stopWaiting(), KILL_TIMEOUT_MS);
@@ -294,7 +298,7 @@ export class ExecSession extends PipedProcess {
       await this.#options.process.delete(DELETE_TIMEOUT_MS);
     } catch (error) {
       const level = error instanceof RuntimeError && error.code === "timeout" ? "debug" : "warn";
-      this.#options.log[level]("cannot remove an exec'd process", this.#fields(error));
+      this.#options.log[level]("cannot clean up after a process that exec started", this.#fields(error));
     }
     await this.#options.cleanUp();
   }

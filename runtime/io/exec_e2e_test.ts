@@ -309,7 +309,7 @@ Deno.test("attach", async (t) => {
     assert.equal(seen.exitCode, 6);
     assert.equal(await first.exitCode, 6);
     assert.equal(await text(bench.io.logs(id)), "one\ntwo\ntyped\n");
-    await assert.rejects(bench.io.attach(id, {}), isError("precondition", /does not run/));
+    await assert.rejects(bench.io.attach(id, {}), isError("precondition", /is not running/));
   });
 
   await t.step(

@@ -67,13 +67,16 @@ export class Execs implements AsyncDisposable {
     const { root, maxExecs = MAX_EXECS } = this.#options;
     const { healthCheck, signal } = options;
     if (!healthCheck && this.count >= maxExecs) {
-      throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${maxExecs} exec'd processes run already`);
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot exec in "${id}": ${maxExecs} exec processes are already running, which is the limit`,
+      );
     }
     const detached = [...this.#open.values()].filter((each) => each.id === id && each.options.isDetached);
     if (options.isDetached && detached.length >= MAX_DETACHED_EXECS) {
       throw new RuntimeError(
         "exhausted",
-        `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes run there already`,
+        `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes are already running in it, which is the limit`,
       );
     }
     const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
@@ -157,7 +160,7 @@ export class Execs implements AsyncDisposable {
 
   #kill(session: ExecSession | undefined): void {
     session?.[Symbol.asyncDispose]().catch((error) =>
-      this.#options.log.warn("cannot end an exec'd process", { error: String(error) })
+      this.#options.log.warn("cannot stop a process that exec started", { error: String(error) })
     );
   }
 }

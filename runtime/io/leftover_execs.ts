@@ -86,7 +86,7 @@ export class LeftoverExecs implements AsyncDisposable {
       await removeDirectory(`${root}/${id}/${execId}`, log);
     } catch (error) {
       if (!signal.aborted) {
-        log.warn("cannot end a leftover exec process", { id, execId, error: reasonOf(error) });
+        log.warn("cannot stop a leftover exec process", { id, execId, error: reasonOf(error) });
       }
     }
   }

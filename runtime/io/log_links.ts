@@ -38,7 +38,10 @@ export class LogLinks {
       await Deno.symlink(path, `${this.#dir}/${link}`);
       this.#links.set(id, link);
     } catch (error) {
-      this.#log.warn("cannot link a log for collectors", { id, error: String(error) });
+      this.#log.warn("cannot create the symbolic link through which log collectors find a container's log", {
+        id,
+        error: String(error),
+      });
     }
   }
 

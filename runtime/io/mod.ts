@@ -241,10 +241,12 @@ export class ContainerIo implements AsyncDisposable {
     const { process } = await this.#options.client.tasks.get({ containerId: id }, { signal: options.signal })
       .catch((error) => {
         if (!isNotFound(error)) throw error;
-        throw new RuntimeError("precondition", `Cannot attach to "${id}": it does not run`, { cause: error });
+        throw new RuntimeError("precondition", `Cannot attach to "${id}": it is not running`, {
+          cause: error,
+        });
       });
     if (!process || process.status === TASK_STOPPED) {
-      throw new RuntimeError("precondition", `Cannot attach to "${id}": it does not run`);
+      throw new RuntimeError("precondition", `Cannot attach to "${id}": it is not running`);
     }
     if (options.stdin && process.stdin === "") {
       throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin was not kept open`);

@@ -24,8 +24,9 @@ export interface FormatRange {
 
 /** What the owner of something in a format that is too old can do. A shell script has one of them in single quotes. */
 export const OLD_FORMAT_ADVICE = {
-  data: 'with the build that wrote it, return each project to Docker by "hypercore down --to-docker", ' +
-    'save other volumes by "hypercore volume export NAME >NAME.tar", remove all workloads, and run "hypercore uninstall"; ' +
+  data:
+    'with the build that wrote it, migrate each project back to Docker with "hypercore down --to-docker", ' +
+    'save other volumes with "hypercore volume export NAME >NAME.tar", remove all workloads, and run "hypercore uninstall"; ' +
     'then move the data directory aside, install the new build, and use "hypercore up --from-docker" and "hypercore volume import"',
   offsite:
     'to get its data, run "hypercore recover" and "hypercore volume export" with the build that wrote it; ' +

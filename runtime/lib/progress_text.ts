@@ -8,7 +8,7 @@ const ACTIONS = {
   "upload": "uploading from",
   "restore": "restoring on",
   "conversion": "converting on",
-  "catch-up": "catching up on",
+  "catch-up": "syncing the mirror on",
   "comparison": "comparing with",
   "move": "moving to",
   "export": "exporting from",

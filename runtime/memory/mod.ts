@@ -134,7 +134,9 @@ export class NodeMemory implements MemoryGauge {
     let lastReason: string | undefined;
     const warn = (error: unknown) => {
       const reason = reasonOf(error);
-      if (reason !== lastReason) log.warn("cannot maintain the memory limit of all containers", { reason });
+      if (reason !== lastReason) {
+        log.warn("cannot adjust the memory limit that all containers share", { reason });
+      }
       lastReason = reason;
     };
     const running = (async () => {

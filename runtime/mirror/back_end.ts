@@ -145,9 +145,11 @@ export class BackEnds {
           isBusy: true,
         });
         if (state.kind !== "serving") {
-          throw this.#failure("reason" in state ? state.reason : "its daemon has ended or hangs");
+          throw this.#failure(
+            "reason" in state ? state.reason : "the volume's storage daemon has exited or hangs",
+          );
         }
-        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
+        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not respond");
       }
     };
     probe().catch((error) => done.signal.aborted || stalled.abort(error));
@@ -230,7 +232,10 @@ export class BackEnds {
         });
       }
       return untilAborted(this.#probes.get(key)!.answer, scope.signal).then(() => true, (error) => {
-        this.#context.log.debug("a probe of a volume has failed", { node, reason: reasonOf(error) });
+        this.#context.log.debug("a volume's storage daemon failed a health probe", {
+          node,
+          reason: reasonOf(error),
+        });
         return false;
       });
     };

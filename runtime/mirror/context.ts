@@ -53,7 +53,7 @@ export async function run(
     signal,
   );
   if (code <= maxCode) return;
-  const reason = stderr.trim().replace(/\s+/g, " ") || `it exits with ${code}`;
+  const reason = stderr.trim().replace(/\s+/g, " ") || `it exited with code ${code}`;
   throw new RuntimeError(isDiskFull(reason) ? "exhausted" : "failed", `Cannot run "${program}": ${reason}`);
 }
 

@@ -30,14 +30,14 @@ export const HEARTBEAT_MS = 2_000;
 /** Longest {@linkcode Mirror.idleMs} of a healthy mount, whether or not its agent runs; milliseconds. */
 export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
 /** What the operator is told about a volume after {@linkcode Holder.abort}. */
-export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
+export const FORCED_UNMOUNT = "is unmounted by force, and loses the writes that were not synced";
 /** Number of snapshots that a volume can have at a time. */
 export const MAX_SNAPSHOTS = 4;
 /** Why a {@linkcode Snapshot} ends or is refused. */
 export const SNAPSHOT_REASONS = {
   unmount: "it was unmounted meanwhile",
   growth: "it was enlarged meanwhile; try again",
-  tooMany: `${MAX_SNAPSHOTS} backups or exports are reading it already; try again when one has ended`,
+  tooMany: `${MAX_SNAPSHOTS} backups or exports are reading it already; try again when one has finished`,
 };
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. Implemented by `QemuBlockStore` in mod.ts. */
@@ -401,7 +401,7 @@ export class PeerError extends RuntimeError {
 /** See {@linkcode PassOptions.onlyIfEqual}. */
 export class CopiesDifferError extends PeerError {
   constructor(peerId: string) {
-    super(peerId, "it differs from this node's, and either may be damaged");
+    super(peerId, "it differs from the copy on this node, and either copy may be damaged");
   }
 }
 

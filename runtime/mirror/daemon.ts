@@ -123,7 +123,7 @@ export class Daemon {
       child.stderr!.on("data", (text) => message += text);
       child.once("close", () => hasEnded = true);
       for (const beganMs = performance.now(); Deno.statSync(`${this.dir}/ready`).size === 0;) {
-        if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
+        if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has exited");
         if (performance.now() - beganMs > TIMEOUT_MS) throw new Error("it did not become ready in time");
         await sleep(pollPauseMs(beganMs), signal);
       }
@@ -167,7 +167,7 @@ export class Daemon {
   async connect(socket: string): Promise<Deno.UnixConn> {
     const running = await this.process();
     if (running === undefined) {
-      throw new RuntimeError("unavailable", `Cannot reach "${this.dir}": it has ended`);
+      throw new RuntimeError("unavailable", `Cannot reach "${this.dir}": the storage daemon has exited`);
     }
     return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
   }
@@ -185,7 +185,7 @@ export class Daemon {
     await create();
     await Deno.chmod(dir, 0o700);
     if (!(await Deno.lstat(`${this.dir}/${NEW_SOCKET}`)).isSocket) {
-      throw new RuntimeError("failed", `Cannot use "${path}": it is no socket`);
+      throw new RuntimeError("failed", `Cannot use "${path}": it is not a socket`);
     }
     await Deno.rename(`${this.dir}/${NEW_SOCKET}`, path);
     await Deno.remove(dir);
@@ -277,7 +277,10 @@ export class Daemon {
     if (cgroup !== undefined) await moveToCgroup(pid, cgroup);
     await Deno.writeTextFile(`/proc/${pid}/oom_score_adj`, "-1000").catch((error) => {
       if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
-      log.info("without CAP_SYS_RESOURCE, a volume's daemon is not protected from a lack of memory", { pid });
+      log.info(
+        "without CAP_SYS_RESOURCE, the kernel may kill a volume's storage daemon when memory runs out",
+        { pid },
+      );
     });
   }
 

@@ -152,7 +152,7 @@ export class MirrorExport implements Mirror {
     if (!this.#daemon.wasStarted) return { kind: "closed" };
     const fault = this.#daemon.fault();
     if (fault !== undefined) return { kind: "failed", reason: faultReason(fault) };
-    return isRunning ? { kind: "open" } : { kind: "failed", reason: "its daemon has ended" };
+    return isRunning ? { kind: "open" } : { kind: "failed", reason: "its storage daemon has exited" };
   }
 
   /** Ends the daemon, and clears {@linkcode recent}. Returns the recent writes if they are wanted and known. */
@@ -219,7 +219,9 @@ export class MirrorExport implements Mirror {
 
   async #failure(): Promise<string | undefined> {
     const state = await this.state();
-    if (state.kind !== "open") return state.kind === "failed" ? state.reason : "its export is closed";
+    if (state.kind !== "open") {
+      return state.kind === "failed" ? state.reason : "it no longer accepts writes from the primary";
+    }
   }
 
   async #requireRanges(ranges: readonly BlockRange[]): Promise<void> {

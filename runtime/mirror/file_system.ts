@@ -361,14 +361,14 @@ export class FileSystem {
         using opened = openMount(cover);
         await detach(opened.path, signal);
       } catch (error) {
-        this.#log.debug("cannot uncover a covered folder", { path: cover.path, reason: reasonOf(error) });
+        this.#log.debug("cannot unmount a managed directory", { path: cover.path, reason: reasonOf(error) });
       }
     }
   }
 
   #shortenQueue(mode: LoopMode): Promise<void> {
     return shortenQueue(this.#loopName()!, mode).catch((error) =>
-      this.#log.warn("cannot shorten the queue of a volume, so bulk writes can delay its commits", {
+      this.#log.warn("cannot shorten the I/O queue of a volume, so bulk writes can delay its commits", {
         device: this.#device,
         reason: reasonOf(error),
       })

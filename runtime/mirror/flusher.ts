@@ -49,7 +49,10 @@ export class Flusher {
     await this.#daemon.remove();
     using events = calls.watchFileSystem(root);
     if (events === undefined) {
-      log.warn("the kernel refuses fanotify, so a volume is flushed even if no file was closed", { dir });
+      log.warn(
+        "fanotify is unavailable, so a mirrored volume is flushed periodically even if no file was closed",
+        { dir },
+      );
     }
     await using alwaysDue = await open("/dev/null");
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-flusher", ...args], {

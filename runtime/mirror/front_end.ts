@@ -157,11 +157,11 @@ export class FrontEnd {
         return;
       }
       if (await this.#answers(signal)) return;
-      log.warn("the front end of a volume is killed, because it does not answer", { dir });
+      log.warn("killing a volume's storage daemon, because it does not respond", { dir });
       await this.daemon.signal("SIGKILL");
     } catch (error) {
       if (!signal.aborted) {
-        log.warn("cannot probe the front end of a volume", { dir, reason: reasonOf(error) });
+        log.warn("cannot check whether a volume's storage daemon responds", { dir, reason: reasonOf(error) });
       }
     } finally {
       this.#probeAtMs = performance.now() + pauseMs;

@@ -223,7 +223,7 @@ export class HolderStack implements Holder, Disposable {
     await this.#bitmaps.run(peer.id, async () => {
       const { isMounted } = this.#fileSystem;
       if (await this.#serving(peer) !== undefined) {
-        throw this.#refusal("catch up with", "the mirror is already in sync");
+        throw this.#refusal("resync a mirror of", "the mirror is already in sync");
       }
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
       if (isMounted) return await this.#catchUps.run(peer, { ...pass, lifetime: options.signal });
@@ -372,10 +372,13 @@ export class HolderStack implements Holder, Disposable {
         }, scope.signal);
         return true;
       } catch (error) {
-        this.#context.log.warn("a volume was flushed, but is not unmounted cleanly", {
-          dir: this.#context.dir,
-          reason: reasonOf(error),
-        });
+        this.#context.log.warn(
+          "a volume's data was written to disk, but the volume could not be unmounted cleanly",
+          {
+            dir: this.#context.dir,
+            reason: reasonOf(error),
+          },
+        );
         return false;
       } finally {
         await this.#remove();
@@ -486,7 +489,7 @@ export class HolderStack implements Holder, Disposable {
       if (await this.#front.isOneTrip()) await this.#fileSystem.resizeQueue(isLong, signal);
     } catch (error) {
       if (!signal.aborted) {
-        this.#context.log.warn("cannot resize the queue of a volume", { reason: reasonOf(error) });
+        this.#context.log.warn("cannot resize the I/O queue of a volume", { reason: reasonOf(error) });
       }
     }
   }
@@ -506,7 +509,10 @@ export class HolderStack implements Holder, Disposable {
     await this.#turn.runExclusive(async () => {
       if (this.#fileSystem.isMounted) await this.#startHelpers();
     }).catch((error) =>
-      log.warn("cannot start the heartbeat or flusher of a volume", { dir, reason: reasonOf(error) })
+      log.warn("cannot start the processes that renew a volume's lease and flush its files", {
+        dir,
+        reason: reasonOf(error),
+      })
     );
     this.#reviveAtMs = performance.now() + REVIVE_MS;
   }
@@ -528,7 +534,9 @@ export class HolderStack implements Holder, Disposable {
       this.#checkpointed = activity;
     } catch (error) {
       if (!signal.aborted) {
-        this.#context.log.warn("cannot renew the dirty bitmaps of a volume", { reason: reasonOf(error) });
+        this.#context.log.warn("cannot reset the list of a volume's recently changed blocks", {
+          reason: reasonOf(error),
+        });
       }
     }
     this.#checkpointAtMs = performance.now();

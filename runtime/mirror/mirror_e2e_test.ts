@@ -58,7 +58,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     reaches(a, (state) => state.kind === "serving" && state.stalled.join() === peer.id);
 
   await step("blank copies join under load, and stay sparse", async () => {
-    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /has not caught up/ });
+    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /has not finished its resync/ });
     await join(b);
     await join(c, b);
     assert.ok((await b.copy.usage()).allocatedBytes < sizeBytes / 2);
@@ -88,7 +88,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   await step("an export that has ended is not continued; the bitmap catches it up", async () => {
     await b.kill("export", "SIGTERM");
     await stalls(b);
-    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /daemon has ended/ });
+    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /daemon has exited/ });
     await serve();
     assert.equal((await join(b)).checksums, 0);
   });
@@ -310,7 +310,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await b.kill("export", "SIGSTOP");
     await assert.rejects(a.copy.holder.unmount(), { code: "timeout" });
     a.restartAgent({ stepMs: 700 });
-    await assert.rejects(a.copy.holder.unmount(), { code: "timeout", message: /does not answer/ });
+    await assert.rejects(a.copy.holder.unmount(), { code: "timeout", message: /does not respond/ });
     await b.kill("export", "SIGCONT");
     a.restartAgent();
     assert.ok(await a.copy.holder.unmount());

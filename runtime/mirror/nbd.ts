@@ -111,7 +111,7 @@ export class NbdClient implements Disposable {
         if (last !== undefined && endOf(last) >= first) last.count = end - last.first;
         else ranges.push({ first, count: end - first });
       }
-      if (offset !== part.offset + part.bytes) throw failure("its dirty bitmap is incomplete");
+      if (offset !== part.offset + part.bytes) throw failure("its list of changed blocks is incomplete");
     }
     return ranges;
   }
@@ -228,5 +228,5 @@ function counted(text: string): Buffer {
 }
 
 function failure(reason: string): RuntimeError {
-  return new RuntimeError("unavailable", `Cannot ask a volume's daemon: ${reason}`);
+  return new RuntimeError("unavailable", `Cannot query a volume's storage daemon: ${reason}`);
 }

@@ -91,7 +91,7 @@ export class Monitor implements Disposable {
     while (!this.#unread.includes("\n")) {
       const length = await this.#connection.read(buffer);
       if (length === null) {
-        throw new RuntimeError("unavailable", "Cannot reach a volume's daemon: it has ended");
+        throw new RuntimeError("unavailable", "Cannot reach a volume's storage daemon: it has exited");
       }
       this.#unread += new TextDecoder().decode(buffer.subarray(0, length));
     }

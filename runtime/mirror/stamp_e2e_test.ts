@@ -66,7 +66,10 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     await holder.catchUp(b, FULL_SPEED);
     assert.equal(b.asked.checksums, 0);
     await restore();
-    await assert.rejects(holder.serve([b]), { peerId: b.id, message: /export is closed|has not caught up/ });
+    await assert.rejects(holder.serve([b]), {
+      peerId: b.id,
+      message: /no longer accepts writes|has not finished its resync/,
+    });
     assert.ok(await rejoin());
   });
 

@@ -33,7 +33,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   );
   const relays = added.map(({ id }) => {
     const relay = catchUps.completed(id);
-    if (relay === undefined) throw new PeerError(id, "it has not caught up");
+    if (relay === undefined) throw new PeerError(id, "it has not finished its resync");
     return relay;
   });
   let joining: PeerLink[];

@@ -61,7 +61,7 @@ export class ConnectionGuard implements AsyncDisposable {
       if (options.isolation.isEmpty && this.#refused.size === 0) return;
       this.#checking ??= this.#check()
         .catch((error) =>
-          options.log.warn("cannot enforce the workloads' shares of the conntrack table", {
+          options.log.warn("cannot limit how much of the conntrack table each workload uses", {
             error: reasonOf(error),
           })
         )

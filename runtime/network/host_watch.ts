@@ -98,7 +98,7 @@ export class HostWatch implements AsyncDisposable {
     if (!this.#rules.isDue(performance.now())) return;
     const restored = await ensure();
     this.#rules.checked(performance.now(), restored ? "restored" : "intact");
-    if (restored) log.warn("another program removed firewall rules of containers: they are restored");
+    if (restored) log.warn("restored firewall rules of containers that another program had removed");
   }
 
   async #pollLinks(): Promise<void> {
@@ -108,7 +108,7 @@ export class HostWatch implements AsyncDisposable {
     const restored = await restoreLinks();
     this.#links.checked(performance.now(), restored.length > 0 ? "restored" : "intact");
     if (restored.length === 0) return;
-    log.warn("another program changed interfaces, addresses or routes of containers: they are restored", {
+    log.warn("restored interfaces, addresses or routes of containers that another program had changed", {
       count: restored.length,
       of: restored.slice(0, MAX_LOGGED),
     });

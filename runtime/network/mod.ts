@@ -532,7 +532,7 @@ export class ContainerNetworks implements Network {
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
     await this.#removeEmptyLeases();
-    if (await this.ensureHost()) this.#log.warn("container isolation rules were put back in place");
+    if (await this.ensureHost()) this.#log.warn("restored the firewall rules that isolate containers");
     return total;
   }
 

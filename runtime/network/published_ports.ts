@@ -208,7 +208,10 @@ export class PortForwarding {
       async (error) => {
         // Some kernels lack `dup` for IPv6, and the node's own sockets serve the clients too.
         await ipv6.table.set([]);
-        this.options.log.warn("published ports relay all IPv6 clients", { error: reasonOf(error) });
+        this.options.log.warn(
+          "cannot forward IPv6 in the kernel, so the proxy relays IPv6 connections to published ports",
+          { error: reasonOf(error) },
+        );
       },
     );
     await this.#forgetStaleFlows(ports, 6);

@@ -66,7 +66,7 @@ export class Routing {
       : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));
     await this.#set(missing, "1");
     if (this.#hasEnabled && missing.length > 0) {
-      this.options.log.warn("another program turned IP forwarding off: it is on again");
+      this.options.log.warn("turned IP forwarding on again, after another program had turned it off");
     }
     this.#hasEnabled = true;
     return result;

@@ -140,6 +140,6 @@ export function userNamespaceNeed(
     controlsMachine(each) || needsUserNamespace(each) || controlsNetwork(each)
   );
   if (name !== undefined) return `capability ${name.slice("CAP_".length)}`;
-  if (seccomp !== undefined) return "a seccomp profile of its own";
-  return appArmor === undefined ? undefined : "an AppArmor profile of its own";
+  if (seccomp !== undefined) return "a custom seccomp profile";
+  return appArmor === undefined ? undefined : "a custom AppArmor profile";
 }

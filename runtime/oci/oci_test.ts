@@ -118,7 +118,7 @@ Deno.test("invalid requests are rejected with the reason", () => {
     [{ milliCpus: NaN }, /valid CPU limit/],
     [{ memoryBytes: MIN_MEMORY_BYTES - 1 }, /below the minimum/],
     [{ pidsLimit: -1 }, /valid process limit/],
-    [{ openFilesLimit: 4097 }, /4097 open files is over the agent's own, 4096/],
+    [{ openFilesLimit: 4097 }, /4097 open files exceeds the agent's own limit of 4096/],
     [{ hostname: "a b" }, /not a host name/],
     [{ env: ["NOVALUE"] }, /not KEY=value/],
     [{ env: ["=x"] }, /not KEY=value/],

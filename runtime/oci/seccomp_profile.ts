@@ -46,7 +46,7 @@ export function parseSeccompProfile(text: string): SeccompProfile {
   } catch (error) {
     throw new Error("it is neither unconfined nor JSON", { cause: error });
   }
-  if (!isAction(profile?.defaultAction)) throw new Error("its defaultAction is no action of seccomp");
+  if (!isAction(profile?.defaultAction)) throw new Error("its defaultAction is not a seccomp action");
   const rules = profile?.syscalls ?? [];
   if (!Array.isArray(rules)) throw new Error("its syscalls field is not a list");
   const wrong = rules.findIndex((rule) => !isAction(rule?.action) || !isStrings(namesOf(rule)));

@@ -399,7 +399,7 @@ function check(request: OciOptions, { maxOpenFiles }: SpecContext): void {
   const openFiles = request.ulimits?.find(({ name }) => name === "nofile")?.hard ?? request.openFilesLimit ??
     0;
   if (openFiles > maxOpenFiles) {
-    refuse(`a limit of ${openFiles} open files is over the agent's own, ${maxOpenFiles}`);
+    refuse(`a limit of ${openFiles} open files exceeds the agent's own limit of ${maxOpenFiles}`);
   }
   if (!isCount(request.memoryBytes) || request.memoryBytes < MIN_MEMORY_BYTES) {
     refuse(`a memory limit of ${request.memoryBytes} bytes is below the minimum of ${MIN_MEMORY_BYTES}`);

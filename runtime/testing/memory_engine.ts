@@ -235,7 +235,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return this.#lock.run(id, async () => {
       await this.#begin("wake", id, options.signal);
       const { info } = this.#entry("wake", id);
-      if (info.status !== "running" && info.status !== "suspended") return "its virtual machine has ended";
+      if (info.status !== "running" && info.status !== "suspended") return "its virtual machine has exited";
       info.status = "running";
     });
   }

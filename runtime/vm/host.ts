@@ -144,7 +144,7 @@ export class VmHost {
     if (isLegacy) return "the node's QEMU is too old to suspend; that of Debian 13 can";
     // The supervisor's PATH.
     if (findProgram("age", ["/usr/bin"]) === undefined) {
-      return `program "age" was missing at its start; ${INSTALL}`;
+      return `the program "age" was missing when the workload started; ${INSTALL}`;
     }
   }
 

@@ -237,7 +237,7 @@ export class VirtualMachines {
     return {
       prepare: (execId, { process, endsGroup, healthCheck }) => {
         if (!healthCheck && [...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
-          const reason = `its virtual machine runs ${MAX_VM_EXECS} exec'd processes already; end one`;
+          const reason = `its virtual machine runs ${MAX_VM_EXECS} exec processes already; stop one of them`;
           throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${reason}`);
         }
         if (!healthCheck) this.#execs.set(execId, id);

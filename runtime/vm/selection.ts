@@ -92,7 +92,7 @@ export function chooseAccelerator(
   if (needsKvm) {
     throw vmError(
       "precondition",
-      `the workload needs KVM (accelerator=kvm, as all privileged ones of tokens with a scope), but ${kvmProblem}; ` +
+      `the workload needs KVM (accelerator=kvm, which privileged workloads of scoped tokens always need), but ${kvmProblem}; ` +
         "enable virtualization for this machine",
     );
   }
@@ -117,7 +117,7 @@ export function checkVmNeeds(
   if (provider !== "firecracker") return;
   const remedy = "use the provider qemu or cloud-hypervisor";
   if (needs.directories.length > 0) {
-    const volume = `the volume or folder at "${needs.directories[0]}"`;
+    const volume = `the volume or directory at "${needs.directories[0]}"`;
     throw vmError("invalid", `Firecracker has no virtiofs, so it cannot mount ${volume}; ${remedy}`);
   }
   if (needs.hasDiskLimit) {

@@ -50,10 +50,10 @@ export class VmState {
       const hasEnded = !existsSync(`/proc/${pid}`);
       const [line] = this.#lines(`${name}.start`);
       if (line !== undefined) return line === "started" ? undefined : line.replace(/^failed /, "");
-      if (hasEnded) return "the connection to the guest has ended";
+      if (hasEnded) return "the connection to the guest was closed";
       await sleep(POLL_MS, signal);
     }
-    return `the guest did not answer within ${Math.round(timeoutMs / 1000)} s`;
+    return `the guest did not respond within ${Math.round(timeoutMs / 1000)} s`;
   }
 
   /** Makes the supervisor pass its next signal on as SIGKILL. Returns false if the guest has not started its process. */

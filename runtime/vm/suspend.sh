@@ -97,7 +97,7 @@ save() {
   local used_mib
   ! has_deleted_file || refuse "a deleted file is open" || return
   read -r used_mib _ < <(du -sm /ram)
-  ((used_mib < $1)) || refuse "the node's disk has no room for its $used_mib MiB of memory" || return
+  ((used_mib < $1)) || refuse "the node's disk has too little free space for its $used_mib MiB of memory" || return
   open_monitor && qmp stop || return
   transfer_devices migrate && mounts_hash=$(hash_mounts) &&
     { [[ $mounts_hash != many ]] || refuse "its volumes have more than $max_files files"; } &&

@@ -120,7 +120,7 @@ export class Suspension {
       if (answer?.order === order && answer.state !== "busy") {
         return answer.state === wanted ? undefined : answer.reason;
       }
-      if (!existsSync(`/proc/${pid}`)) return "its virtual machine has ended";
+      if (!existsSync(`/proc/${pid}`)) return "its virtual machine has exited";
     }
     return `it did not ${verb} within ${Math.round(timeoutMs / 1000)} s`;
   }
@@ -131,7 +131,7 @@ function sendEvent(pid: number, line: string): void {
   const { O_WRONLY, O_NONBLOCK, O_NOFOLLOW } = constants;
   const fd = openSync(`/proc/${pid}/root/run/events`, O_WRONLY | O_NONBLOCK | O_NOFOLLOW);
   try {
-    if (!fstatSync(fd).isFIFO()) throw new Error("its queue is no FIFO");
+    if (!fstatSync(fd).isFIFO()) throw new Error("its command queue is not a FIFO");
     writeSync(fd, `${line}\n`);
   } finally {
     closeSync(fd);

@@ -66,7 +66,7 @@ async function du(
   });
   const total = /^([0-9]+)\ttotal\n$/m.exec(stdout)?.[1];
   if (total !== undefined) return Number(total);
-  throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exits with ${code}`);
+  throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exited with code ${code}`);
 }
 
 /** Yields a tar archive of a directory's files. Throws if files change during the operation. */

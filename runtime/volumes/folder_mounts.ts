@@ -148,7 +148,7 @@ export class FolderMounts {
     if (hasFilter && isFiltered === false) {
       throw new RuntimeError(
         "unavailable",
-        "Cannot start the container: its folders have just changed; try again",
+        "Cannot start the container: the directories that it mounts have just changed; try again",
       );
     }
     const isShared = mounts.some(({ options }) => propagationOf(options) === "rshared");
@@ -268,8 +268,8 @@ function withPropagation(
 function sharingRefusal(obstacle: string): RuntimeError {
   return new RuntimeError(
     "precondition",
-    `Cannot share a network with a workload that writes to folders of the node: with ${obstacle} this one could leave setuid files there; ` +
-      "do without that, or make those folders readonly",
+    `Cannot share a network with a workload that writes to directories of the node: with ${obstacle}, the joining workload could leave setuid files there; ` +
+      "remove that privilege, or mount those directories read-only",
   );
 }
 

@@ -7,7 +7,8 @@ import { isWithin, volumePart } from "./names.ts";
 
 /** Returns why a container with a mount that needs a cover cannot run. */
 export function awayError({ path }: MountedCover): RuntimeError {
-  const reason = 'its files are away from this node; "hypercore check" says when they return';
+  const reason =
+    'this managed directory is not available on this node now; "hypercore check" shows where its files are';
   return new RuntimeError("unavailable", `Cannot mount "${path}": ${reason}`);
 }
 

@@ -166,7 +166,7 @@ export function setuidRefusal(paths: readonly string[], obstacle: FilterObstacle
     `with ${obstacle} the workload could leave setuid files there; ${
       obstacle === "SYS_ADMIN" ? "" : "make it readonly, or "
     }` +
-      `mount the allowed folder on the node with nosuid,nodev, or accept that there: ${command}`,
+      `mount the allowed directory on the node with nosuid,nodev, or accept that there: ${command}`,
   );
 }
 

@@ -30,7 +30,7 @@ Deno.test("the check of a node's paths", async (t) => {
     await assert.rejects(
       resolveSources([mount("read"), mount("open/..", true), mount("open'; id")], allowed),
       {
-        message: `Cannot mount "${dir}/read": the node does not allow it; run there: ` +
+        message: `Cannot mount "${dir}/read": the node does not allow it; run this on the node: ` +
           `sudo hypercore node allow ${dir}/read ${dir}:ro '${dir}/open'\\''; id'`,
       },
     );

@@ -47,9 +47,11 @@ export class NodeSources {
     const real = (await follow(path, [])).path;
     if (real !== path) throw refusal(path, `it leads to "${real}" now; deploy again`);
     const dataDir = await Deno.realPath(this.#options.dataDir);
-    if (isWithin(path, dataDir) || isWithin(dataDir, path)) throw refusal(path, "it has files of the agent");
+    if (isWithin(path, dataDir) || isWithin(dataDir, path)) {
+      throw refusal(path, "it overlaps with the agent's data directory");
+    }
     if (!(await Deno.lstat(path).catch(ignoreMissing))?.isDirectory) {
-      throw refusal(path, "there is no such folder");
+      throw refusal(path, "there is no such directory");
     }
   }
 }

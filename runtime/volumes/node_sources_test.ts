@@ -32,10 +32,10 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
   });
   await t.step("neither a link nor .. is followed, and the agent's files are not read", async () => {
     for (const path of [`${dir}/absent`, `${srv}/../secret`, `${srv}/site/link`]) {
-      await assert.rejects(sources.copy({ path }, { target }), /no such folder|it leads to/);
+      await assert.rejects(sources.copy({ path }, { target }), /no such directory|it leads to/);
     }
     for (const path of [srv, `${srv}/agent`]) {
-      await assert.rejects(sources.copy({ path }, { target }), /it has files of the agent/);
+      await assert.rejects(sources.copy({ path }, { target }), /overlaps with the agent's data directory/);
     }
   });
 });

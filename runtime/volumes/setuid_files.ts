@@ -13,7 +13,7 @@ export class UnfilteredNetworkError extends RuntimeError {
   constructor(ownerId: string) {
     super(
       "precondition",
-      `Cannot join the network of "${ownerId}": that could leave setuid files in this workload's folders; make them readonly, or ` +
+      `Cannot join the network of "${ownerId}": that could leave setuid files in the directories that this workload mounts; make them readonly, or ` +
         "run it as a service without SYS_ADMIN and with the default seccomp profile",
     );
   }

@@ -76,7 +76,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     }
     assert.match(await cli("up --copies 2 --dry-run --include-folder ../films"), /^! covers .*films/m);
     assert.match(await cli("up --copies 2 --dry-run --exclude-folder tv"), /^! covers \S+rows /m);
-    assert.match(await cli("up --copies 2 --include-folder ../state.db", refused), /it is not a folder/);
+    assert.match(await cli("up --copies 2 --include-folder ../state.db", refused), /it is not a directory/);
     site.define({ db: [`${cluster.dir}/rows:/rows`] });
     assert.match(
       await cli("up --copies 2 --yes", { code: 1, isRoot: false }),

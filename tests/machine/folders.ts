@@ -110,7 +110,7 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
       `mkdir -p /srv/remote/shop/data; cd /srv/remote/shop; echo '${COMPOSE}' >compose.yaml
       hypercore up --backup every=1h --dry-run 2>&1 || true`,
     );
-    assert.match(plan, /needs the network/);
+    assert.match(plan, /is on a network file system/);
   });
 
   await step(t, "after a power cut", async () => {

@@ -32,13 +32,14 @@ const FIRST_FIXED_PATCH = [9, 5, 2];
 /** From this last number on, a version of QEMU is a snapshot or a candidate of the next series. */
 const FIRST_UNRELEASED_PATCH = 50;
 
-const REFUSES_FLAG = "refuses synchronous files (chattr +S) or holes";
+const REFUSES_FLAG = "does not support synchronous files (chattr +S) or holes";
 
 /** The holder's own image cannot be prepared for the one-trip path. */
 export const SLOW_IMAGE: Obstacle = { reason: `the file system of its node ${REFUSES_FLAG}` };
 /** FUSE cannot be limited to one write at a time. */
 export const NO_FUSE_CONTROL: Obstacle = {
-  reason: "its node's QEMU needs one write at a time, and the file system fusectl refuses that limit",
+  reason:
+    "its node's QEMU needs one write at a time, and that limit cannot be set in the fusectl file system",
 };
 
 /** Returns the obstacle that a peer is if it has declined the one-trip path. */
@@ -55,7 +56,7 @@ export function versionObstacle(output: string): Obstacle | undefined {
   }
   return {
     reason:
-      `its node has QEMU ${version}, which is safe but slower; one trip needs at least 10.0.9, 10.1.5, 10.2.2 or 11`,
+      `its node has QEMU ${version}, which is safe but slower; faster mirrored writes need at least 10.0.9, 10.1.5, 10.2.2 or 11`,
   };
 }
 
@@ -63,7 +64,10 @@ export function versionObstacle(output: string): Obstacle | undefined {
 export function describePath({ mode, hasDirectIo, slowPeers }: MountFacts): DataPath {
   if (!hasDirectIo) {
     if (mode.obstacle?.reason === NO_FUSE_CONTROL.reason) return { kind: "buffered", ...mode.obstacle };
-    return { kind: "buffered", reason: "the kernel of its node refuses direct I/O for the loop device" };
+    return {
+      kind: "buffered",
+      reason: "the kernel of its node does not allow direct I/O for the loop device",
+    };
   }
   if (mode.obstacle !== undefined) return { kind: "two-trip", ...mode.obstacle };
   if (slowPeers.length > 0) return { kind: "two-trip", ...slowPeer(slowPeers[0]) };

@@ -143,7 +143,12 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
   });
 
   await t.step("a file system that refuses synchronous files", async () => {
-    for (const [node, reason] of [[a, /of its node refuses/], [b, /a mirror has .* refuses/]] as const) {
+    for (
+      const [node, reason] of [[a, /of its node does not support/], [
+        b,
+        /a mirror has .* does not support/,
+      ]] as const
+    ) {
       await using _ = await moveToTmpfs(node);
       await mountsWith(a, "two-trip", reason);
     }
@@ -156,7 +161,7 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
 
   await t.step("a kernel that refuses direct I/O", async () => {
     using _ = intercept(a, "losetup", "*--direct-io*) exit 1");
-    await mountsWith(a, "buffered", /refuses direct I\/O/);
+    await mountsWith(a, "buffered", /does not allow direct I\/O/);
   });
 });
 

@@ -40,7 +40,10 @@ export class ExportBitmaps {
       await monitor.execute("block-dirty-bitmap-add", { node, name: bitmap, granularity: BLOCK_BYTES });
     } else if (names.includes(bitmap)) {
       await writeAtomically(this.#record, JSON.stringify(request), { isVolatile: true });
-    } else throw new RuntimeError("precondition", `Cannot settle bitmap "${bitmap}": this export lacks it`);
+    } else {throw new RuntimeError(
+        "precondition",
+        `Cannot settle bitmap "${bitmap}": this mirror has no such list of changed blocks`,
+      );}
     const kept = (await this.#settled())?.bitmap;
     for (const name of names.filter((name) => name !== kept)) {
       await monitor.execute("block-dirty-bitmap-remove", { node, name });

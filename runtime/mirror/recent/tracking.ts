@@ -73,6 +73,9 @@ export async function withRecentWrites<T extends PassOptions>(
   using scope = new AbortScope([options.signal], { timeoutMs: options.fullPassMs, ignoresStalls: true });
   await pass(link, { ...options, signal: scope.signal }).catch((error) => {
     if (options.signal.aborted || !scope.signal.aborted) throw error;
-    throw new PeerError(peer.id, "all its data must be compared, for which the mount does not wait");
+    throw new PeerError(
+      peer.id,
+      "all its data must be compared, so the volume is mounted without this mirror for now",
+    );
   });
 }

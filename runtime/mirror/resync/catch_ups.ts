@@ -95,7 +95,10 @@ export class CatchUps {
 
   /** Takes all peers but `kept` out of the data path, before the back end is replaced. Their catch-ups continue afterwards. */
   async suspend(kept: readonly Peer[] = []): Promise<void> {
-    const reason = new BackEndReplaced("unavailable", "Cannot catch up: the volume's mirrors change");
+    const reason = new BackEndReplaced(
+      "unavailable",
+      "Cannot resync a mirror: the volume's mirrors are being changed",
+    );
     const others = [...this.#learners].filter(([id]) => !kept.some((peer) => peer.id === id));
     await allDone(others.map(([, { relay }]) => relay.end(reason)));
   }
@@ -117,7 +120,9 @@ export class CatchUps {
       }
     }, signal).catch((error) => {
       this.#needsSweep = true;
-      this.#context.log.debug("cannot remove the rest of a catch-up yet", { reason: reasonOf(error) });
+      this.#context.log.debug("cannot clean up after the resync of a mirror yet", {
+        reason: reasonOf(error),
+      });
     });
   }
 
@@ -212,7 +217,7 @@ export class CatchUps {
   async #jobOf(relay: Daemon, signal: AbortSignal): Promise<CopyJob> {
     const back = await this.#parts.backs.current();
     if (back === undefined) {
-      throw new RuntimeError("unavailable", "Cannot catch up: the volume is not mounted");
+      throw new RuntimeError("unavailable", "Cannot resync a mirror: the volume is not mounted");
     }
     return new CopyJob(relay.name, {
       daemon: new Daemon(this.#context, back.name),

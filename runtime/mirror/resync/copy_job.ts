@@ -106,7 +106,10 @@ export class CopyJob {
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {
         if (await untilAborted(request().then(() => true, () => false), this.#signal)) {
-          throw new RuntimeError("failed", "Cannot catch up: QEMU would count the outdated copy as in sync");
+          throw new RuntimeError(
+            "failed",
+            "Cannot resync a mirror: QEMU would count the outdated copy as in sync",
+          );
         }
       }
       await deleteExports(monitor, (id) => id === node);

@@ -77,7 +77,7 @@ export class Relay {
       ["export", { type: "nbd", id: RELAY_EXPORT, "node-name": RELAY_EXPORT, writable }],
     ], { stopsOnError: true, signal: scope.signal }).catch((error) => {
       this.signal.throwIfAborted();
-      throw new PeerError(peer.id, scope.signal.aborted ? `its port ${port} does not answer` : error);
+      throw new PeerError(peer.id, scope.signal.aborted ? `its port ${port} does not respond` : error);
     });
     await this.#startGuard();
     await this.#probe();
@@ -115,7 +115,7 @@ export class Relay {
     if (connection !== undefined && !this.signal.aborted) return;
     const { reason } = this.signal;
     if (reason instanceof PeerError) throw reason;
-    throw new PeerError(this.#options.link.peer.id, "its catch-up was interrupted");
+    throw new PeerError(this.#options.link.peer.id, "its resync was interrupted");
   }
 
   /** Kills the daemon, and lets all calls reject with `reason`. Its directory stays. */
@@ -168,8 +168,8 @@ export class Relay {
       await Promise.race([answer, watch()]);
     } catch (error) {
       if (this.signal.aborted || !scope.signal.aborted) throw error;
-      const reason = "it has failed, or its link or disk is too slow for what is written";
-      throw new PeerError(peer.id, `it has not answered within ${patienceMs / 1_000} s: ${reason}`);
+      const reason = "it has failed, or its network or disk cannot keep up with the writes";
+      throw new PeerError(peer.id, `it has not responded within ${patienceMs / 1_000} s: ${reason}`);
     } finally {
       done.abort();
     }
@@ -181,7 +181,7 @@ export class Relay {
     const { log, stepMs: timeoutMs } = this.#context;
     const report = await callPeer(peer, (signal) => peer.inspect(signal), { signal, timeoutMs }).catch((
       error,
-    ) => void log.debug("a mirror does not tell the state of its export", { reason: reasonOf(error) }));
+    ) => void log.debug("cannot get the state of a mirror", { reason: reasonOf(error) }));
     if (report?.exportFailure !== undefined) throw new PeerError(peer.id, report.exportFailure);
   }
 

@@ -34,9 +34,9 @@ export async function checkInterfaces(program: string): Promise<string | undefin
     const schema = await readSchema(program);
     const missing = new Set(UNSTABLE.flatMap((path) => missingPart(schema, path.split(" ")) ?? []));
     if (missing.size === 0) return undefined;
-    return `its QEMU lacks ${[...missing].join(", ")}, so mirrors cannot catch up from it`;
+    return `its QEMU lacks ${[...missing].join(", ")}, so mirrors cannot resync from this node`;
   } catch (error) {
-    return `its QEMU does not tell its interfaces (${reasonOf(error)})`;
+    return `the features of its QEMU cannot be listed (${reasonOf(error)})`;
   }
 }
 
@@ -50,7 +50,7 @@ async function readSchema(program: string): Promise<Map<string, SchemaEntry>> {
   });
   const entries: SchemaEntry[] | undefined = stdout.split("\n").filter((line) => line.startsWith("{"))
     .map((line) => JSON.parse(line).return).find(Array.isArray);
-  if (entries === undefined) throw new Error(stderr.trim() || `it has ended with code ${code}`);
+  if (entries === undefined) throw new Error(stderr.trim() || `it exited with code ${code}`);
   return new Map(entries.map((entry) => [entry.name, entry]));
 }
 

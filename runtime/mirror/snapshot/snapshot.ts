@@ -18,7 +18,7 @@ const WATCH_MS = 1_000;
 /** Timeout of a probe, which can wait for the next back end. */
 const PROBE_LIMITS = { timeoutMs: 120_000, ignoresStalls: true };
 const DISK_FULL =
-  "the disk of its node has too little room for the data that is overwritten meanwhile; free space there";
+  "the disk of its node has too little free space to keep the blocks that are overwritten while the snapshot exists; free space there";
 
 /** The parts of a mounted volume that its snapshots use. */
 export interface VolumeParts {
@@ -146,7 +146,7 @@ export class QemuSnapshot implements Snapshot {
     if (this.#probe === undefined) return;
     using scope = new AbortScope([this.broken], PROBE_LIMITS);
     await untilAborted(this.#probe.probeRead(), scope.signal).catch((cause) => {
-      if (scope.signal.aborted) throw new Error("its data path does not answer", { cause });
+      if (scope.signal.aborted) throw new Error("the volume's storage daemon does not respond", { cause });
       throw new Error("data that was overwritten meanwhile could not be saved; check the disk of its node", {
         cause,
       });

@@ -51,7 +51,8 @@ export class Snapshots {
     await Promise.all(SLOTS.map((slot) => {
       const known = this.#bySlot.get(slot);
       if (known !== undefined) return known.broken.aborted && known.removed;
-      return this.#hasDirectory(slot) && this.#occupy(slot).end("it is a leftover");
+      return this.#hasDirectory(slot) &&
+        this.#occupy(slot).end("the snapshot is left over from an earlier backup or export");
     }));
   }
 

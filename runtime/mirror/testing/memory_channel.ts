@@ -87,7 +87,7 @@ export class MemoryChannel implements Channel, AsyncDisposable {
     for (await beforeStep?.();; await sleep(RETRY_MS, signal)) {
       signal.throwIfAborted();
       const other = this.reach();
-      if (!this.isAlive) throw new PeerError(this.#link.peer.id, "its catch-up was interrupted");
+      if (!this.isAlive) throw new PeerError(this.#link.peer.id, "its resync was interrupted");
       if (other !== undefined) {
         return await (direction === "send" ? apply(image, other) : apply(other, image));
       }

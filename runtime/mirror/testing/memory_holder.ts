@@ -175,7 +175,7 @@ export class MemoryHolder implements Holder {
     const added = peers.filter((peer) => !this.#serves(peer));
     const requireCaughtUp = () => {
       const behind = added.find(({ id }) => !this.hasCaughtUp(id));
-      if (behind !== undefined) throw new PeerError(behind.id, "it has not caught up");
+      if (behind !== undefined) throw new PeerError(behind.id, "it has not finished its resync");
     };
     requireCaughtUp();
     mount.isChanging = true;

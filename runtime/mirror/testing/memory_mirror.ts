@@ -75,7 +75,7 @@ export class MemoryMirror implements Mirror {
       isUninterrupted: this.key !== undefined && isRenewed,
       sizeBytes: image.layout.sizeBytes,
       hashedBlocks: 0,
-      ...this.key === undefined && { exportFailure: "its export is closed" },
+      ...this.key === undefined && { exportFailure: "it no longer accepts writes from the primary" },
     };
   }
 
@@ -113,7 +113,7 @@ export class MemoryMirror implements Mirror {
   }
 
   #requireOpen(): void {
-    if (this.key === undefined) throw refusal("precondition", "its export is closed");
+    if (this.key === undefined) throw refusal("precondition", "it no longer accepts writes from the primary");
   }
 
   #requireBlocks(blocks: readonly number[], most: number): void {

@@ -132,7 +132,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   });
 
   await step("the former holder is incomplete from its catch-up until it is served", async () => {
-    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not caught up/ });
+    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not finished its resync/ });
     const failing = { ...a, checksums: () => Promise.reject(new Error("it is cut off")) };
     await assert.rejects(b.copy.holder.catchUp(failing, FULL_SPEED), { peerId: a.id });
     assert.ok(!(await stampOf(a))!.isIncomplete, "it is usable until a block is overwritten");
@@ -150,7 +150,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     let isConfirmed = false;
     const drop = async () => {
       await untilStalled(b);
-      await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /export is closed/ });
+      await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /no longer accepts writes/ });
       assert.ok(!isConfirmed);
       await b.copy.holder.serve([]);
     };
@@ -164,7 +164,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
       await write(b, "waiting");
     };
     await assert.rejects(b.copy.holder.catchUp(a, { ...FULL_SPEED, onProgress }), { peerId: a.id });
-    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not caught up/ });
+    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not finished its resync/ });
   });
 
   await step("the files are copied out to a directory", async () => {

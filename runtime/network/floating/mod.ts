@@ -49,7 +49,11 @@ export class LanAddress implements FloatingAddress {
         this.#router = new RouterProbe(link, found.address);
       }
       if (state === "up") return link;
-      return { problem: `${link.name} ${state === "without-neighbors" ? "is no Ethernet" : "has no link"}` };
+      return {
+        problem: `${link.name} ${
+          state === "without-neighbors" ? "is not an Ethernet interface" : "has no link"
+        }`,
+      };
     } catch (error) {
       return { problem: reasonOf(error) };
     }

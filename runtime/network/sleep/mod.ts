@@ -113,9 +113,12 @@ export class SleepGates {
 
   #tryUpdate(): Promise<void> {
     return this.#update().catch((error) => {
-      this.#log.error("cannot hold the connections of workloads that sleep or switch", {
-        error: reasonOf(error),
-      });
+      this.#log.error(
+        "cannot queue new connections to workloads that are asleep or temporarily unavailable",
+        {
+          error: reasonOf(error),
+        },
+      );
     });
   }
 

@@ -172,7 +172,7 @@ export class SleepRules {
     });
     if (code === 0) return stdout;
     const reason = stderr.trim() || `${program} exited with code ${code}`;
-    throw new RuntimeError("failed", `Cannot hold the connections of workloads: ${reason}`);
+    throw new RuntimeError("failed", `Cannot queue new connections to workloads: ${reason}`);
   }
 }
 

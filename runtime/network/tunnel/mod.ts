@@ -156,7 +156,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
       }
       return true;
     } catch (error) {
-      this.#options.log.debug("cannot change the peers of the tunnel alone", { reason: reasonOf(error) });
+      this.#options.log.debug("cannot update the tunnel's peers, so the whole tunnel is set up again", {
+        reason: reasonOf(error),
+      });
       return false;
     }
   }

@@ -70,7 +70,7 @@ fi
 [ -z "${vm_modules-}" ] || privileged
 if [ -n "${vm_docker_data-}" ] && [ -d "/share/mounts/$vm_docker_data" ]; then
   docker-disk "/share/mounts/$vm_docker_data" ||
-    give_up "cannot mount disk.ext4 of the volume at /var/lib/docker; make room, repair that file with e2fsck, or use a new volume"
+    give_up "cannot mount disk.ext4 of the volume at /var/lib/docker; free some space, repair that file with e2fsck, or use a new volume"
 fi
 
 # eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached. Without an address it stays down.

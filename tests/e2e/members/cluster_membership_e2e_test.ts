@@ -93,7 +93,10 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
   await step(test, "agents started before their seed join it later", async () => {
     await n1.end("SIGTERM");
     const joining = Promise.all([n2.run(), n3.run()]);
-    await until("n2 waits", async () => /cannot join yet/.test(await Deno.readTextFile(n2.logFile)));
+    await until(
+      "n2 waits",
+      async () => /cannot join the cluster yet/.test(await Deno.readTextFile(n2.logFile)),
+    );
     await n1.run();
     await joining;
     await isWhole(agents);

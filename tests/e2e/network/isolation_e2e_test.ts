@@ -166,6 +166,6 @@ Deno.test("isolation and connectivity are restored after firewall changes", asyn
     );
   }
   const log = await Deno.readTextFile(agent.logFile);
-  assert.match(log, /another program removed firewall rules of containers/);
-  assert.match(log, /another program turned IP forwarding off/);
+  assert.match(log, /restored firewall rules of containers that another program had removed/);
+  assert.match(log, /turned IP forwarding on again/);
 });

@@ -60,7 +60,7 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
     const path = `${n1.dir}/later`;
     const run = (node: string) =>
       n1.cli(["run", "--rm", "--node", node, "--volume", `${path}:/a`, IMAGE, "touch", "/a/b"]);
-    const refusal = new RegExp(`run there: sudo hypercore node allow ${path}\\b`);
+    const refusal = new RegExp(`run this on the node: sudo hypercore node allow ${path}\\b`);
     assert.match(
       await n1.ok("node", "allow", "--data-dir", n1.dataDir, path),
       /later +all workloads +node allow or deploy\n.* agent setting\n/,

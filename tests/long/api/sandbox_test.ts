@@ -139,7 +139,7 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
     });
 
     await t.step(`${id}: a file that is shorter than its size is not filled with zeros`, async () => {
-      assert.match(await caller.request(file("/sys/class/net/lo/mtu")), /^409 .*has shrunk/);
+      assert.match(await caller.request(file("/sys/class/net/lo/mtu")), /^409 .*shrank while being read/);
     });
 
     await t.step(`${id}: no path leads outside`, async () => {

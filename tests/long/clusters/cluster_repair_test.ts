@@ -27,7 +27,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   await registry.push(busyboxImage(), "private/web:1");
   await using _served = await registry.serveOn(n1.host, REGISTRY);
   const login = ["login", REGISTRY, "--username", AUTH.user, "--password-stdin"];
-  assert.match((await n1.cli(login, { stdin: "guess" })).err, /the registry refuses the credentials/);
+  assert.match((await n1.cli(login, { stdin: "guess" })).err, /the registry rejected the credentials/);
   assert.equal((await n1.cli(login, { stdin: AUTH.password })).out, `${REGISTRY}\n`);
   await n1.cli(["secret", "set", "key"], { stdin: "file-secret" });
   // Cordons n1 and n2 instead of using --node n3, because a workload bound to a node is not rescheduled.

@@ -322,7 +322,7 @@ Deno.test("mirrored volumes and a covered project return to Docker", async () =>
   const moved = await shop.hypercore([...MOVE, "--copies", "2"], { deadlineMs: 300_000 });
   assert.equal(moved.code, 0, moved.err);
   const refused = await shop.terminal("exec 3>files/log; hypercore down --to-docker");
-  assert.match(refused.out, /still writes there would be lost/);
+  assert.match(refused.out, /is still writing there, and those writes would be lost/);
   await agent.ok("exec", "shop/db", "sh", "-c", "echo new | tee /data/a /files/a /state");
   const { code, err } = await shop.hypercore(["down", "--to-docker"]);
   assert.equal(code, 0, err);

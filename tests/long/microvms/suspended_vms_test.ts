@@ -180,7 +180,7 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
       return workload?.status === "sleeping" && workload.lastSleep?.includes("at a reboot");
     });
     assert.ok(!existsSync(file()));
-    await bootsBecause("its virtual machine has ended");
+    await bootsBecause("its virtual machine has exited");
   });
 
   await step(

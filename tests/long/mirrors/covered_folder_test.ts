@@ -56,7 +56,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
 
   await step(t, "a plain volume leaves only once no file is open for writing", async () => {
     await user.run(`cd ${path}; exec 3>>notes; echo 2 >&3`);
-    await assert.rejects(move("n2"), /what bash \(pid \d+\) still writes there/);
+    await assert.rejects(move("n2"), /: bash \(pid \d+\) is still writing there/);
     await user.run("exec 3>&-");
     await move("n2");
     assert.match(await notes(), FAILS);
@@ -89,7 +89,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
     assert.match(await user.run("echo late >&3"), /Input\/output error/);
     await move(home.name);
     await untilNotes("1 2 3");
-    assert.doesNotMatch(await Deno.readTextFile(home.logFile), /not unmounted cleanly/);
+    assert.doesNotMatch(await Deno.readTextFile(home.logFile), /not be unmounted cleanly/);
   });
 
   await step(t, "the path outlasts the application and the agent", async () => {

@@ -21,7 +21,7 @@ Deno.test("long work on a volume shows its bytes, rate and remaining time", asyn
     });
 
   await shows("move db --to n2 --min-uptime 0s", "moving to n2");
-  await shows("volume set pg --copies 2", "catching up on n[13]");
+  await shows("volume set pg --copies 2", "syncing the mirror on n[13]");
   await shows("volume export pg >/dev/null", "exporting from n2");
   // restic counts what it has read, and its buffers can take the first file within one report.
   await n1.ok("exec", "db", "sh", "-c", "busybox head -c 128000000 /dev/urandom >/data/more");

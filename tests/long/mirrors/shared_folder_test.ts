@@ -35,7 +35,7 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
     return until(
       () => `all services wait: ${screen}`,
       async () =>
-        /^each of \S*around\S* \S*at\S* \S*inside.*files are away/m.test(
+        /^each of \S*around\S* \S*at\S* \S*inside.*is not available on this node/m.test(
           screen = await n1.ok("apps", "tools"),
         ),
       30_000,

@@ -100,7 +100,9 @@ Deno.test("files that are copied into a tmpfs count as the container's memory", 
   const uploads = [
     files.put(id, "/tmp/stalled", { sizeBytes: archive.length, data: stalling() }),
     files.write(id, "/tmp", { archive: stalling() }),
-  ].map((upload) => assert.rejects(upload, { code: "precondition", message: /it has ended meanwhile$/ }));
+  ].map((upload) =>
+    assert.rejects(upload, { code: "precondition", message: /the container has exited meanwhile$/ })
+  );
   await until(
     "both have begun",
     async () => /upload.*copied/s.test(await shell(bench, id, "busybox ls -A /tmp")),
