@@ -93,7 +93,7 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
   } catch (error) {
     // An abort during startup is not an error.
     if (!options.signal.aborted) throw error;
-    options.log.debug("stopped while starting", { error: String(error) });
+    options.log.debug("the agent was stopped while it was starting", { error: String(error) });
   }
 }
 
@@ -123,7 +123,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
     return signal.aborted ? "stop" : "restart";
   }
   if (await options.isMachineStopping?.()) {
-    options.log.info("the machine shuts down, stopping the workloads");
+    options.log.info("the machine is shutting down, stopping the workloads");
     await agent.shutDown();
   }
   return "stop";
@@ -306,7 +306,7 @@ async function leaveFormerSubnet(
   const { ownSubnet, log } = options;
   const { cidr, former } = ownSubnet;
   if (former === undefined) return;
-  log.warn("restarting the workloads in a new subnet", {
+  log.warn("restarting the workloads, because this node has a new subnet", {
     subnet: cidr,
     former: former.cidr,
     reason: former.reason,

@@ -42,7 +42,8 @@ export class CallLimits {
   /** Counts a call. Returns the reason if it is beyond a limit. */
   admit({ name }: Principal, { isRecorded }: { isRecorded: boolean }): string | undefined {
     if (name === LOCAL.name || name === ANYONE.name) return undefined;
-    const refusal = (reason: string) => `Cannot answer: "${name}" ${reason}; try again later`;
+    const refusal = (reason: string) =>
+      `Cannot handle the request: the token "${name}" ${reason}; try again later`;
     if (this.#open.countOf(name) >= MAX_OPEN_CALLS) return refusal(`has ${MAX_OPEN_CALLS} open calls`);
     if (!this.#all.take(name, this.#nowMs())) {
       return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);

@@ -88,11 +88,12 @@ export function authorize(
   if ("kind" in principal) return { refusal: principal };
   const { name, role, scope } = principal;
   if (!hasRole(principal, rule.role)) {
-    const reason = `Cannot answer: this needs the role "${rule.role}", and "${name}" has "${role}"`;
+    const reason =
+      `Cannot handle the request: it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
     return { principal, refusal: { kind: "role", reason } };
   }
   if (scope !== undefined && rule.scope === undefined) {
-    const reason = `Cannot answer: "${name}" can only use the workloads of "${scope}"`;
+    const reason = `Cannot handle the request: the token "${name}" can only use the workloads of "${scope}"`;
     return { principal, refusal: { kind: "role", reason } };
   }
   const reason = policy.limits?.admit(principal, { isRecorded: rule.recorded !== undefined });
@@ -117,13 +118,13 @@ export function holdCall(
 function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
   const host = hostName(auth.host ?? "");
   if (host === undefined || !(isLoopback(host) || policy.hosts.has(host))) {
-    return "Cannot answer: the Host header is not an address of this agent";
+    return "Cannot handle the request: the Host header is not an address of this agent";
   }
   if (auth.origin && !isSameOrigin(auth.origin, auth.host!)) {
-    return "Cannot answer: the request comes from a page of another origin";
+    return "Cannot handle the request: it comes from a page of another origin";
   }
   if (auth.fetchSite && auth.fetchSite !== "same-origin" && auth.fetchSite !== "none") {
-    return "Cannot answer: the request comes from a page of another site";
+    return "Cannot handle the request: it comes from a page of another site";
   }
 }
 
@@ -140,7 +141,7 @@ function authenticate(
   if (bearer === undefined) {
     return {
       kind: "no-token",
-      reason: "Cannot answer without the API token: send Authorization: Bearer TOKEN",
+      reason: "Cannot handle the request without the API token: send Authorization: Bearer TOKEN",
     };
   }
   const principal = principalOf!(bearer);
@@ -151,7 +152,7 @@ function authenticate(
   const remedy = 'on any node, root can run "hypercore node review" and confirm it';
   return {
     kind: "suspended",
-    reason: `Cannot accept the API token: it is suspended, because a revoked node created it; ${remedy}`,
+    reason: `Cannot accept the API token: it is quarantined, because a revoked node created it; ${remedy}`,
   };
 }
 

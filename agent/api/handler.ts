@@ -105,7 +105,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
     answer(request, response, { guard, table, view, audit, handlers, room, count, accepted }).catch(
       (error) => {
         // The client caused this error, for example by disconnecting. Errors of handlers have already been converted to responses.
-        log.debug("a call ended early", { error: String(error) });
+        log.debug("an API call was interrupted", { error: String(error) });
         response.destroy();
       },
     );
@@ -155,7 +155,7 @@ async function answer(
     return refuse({
       code: Code.Unimplemented,
       status: 405,
-      message: `Cannot answer ${request.method}: API methods are called by POST`,
+      message: `Cannot handle ${request.method}: API methods are called by POST`,
     });
   }
   const isPlainRollout = isRollout(handler.method) && isPlainJson(request);

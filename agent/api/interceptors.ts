@@ -86,7 +86,7 @@ export function unprivilegedWorkload(
   throw denied(
     "enter workload",
     id,
-    "workloads with host privileges cannot be entered; use a token with the role admin",
+    "you cannot run commands in workloads that have host privileges; use a token with the role admin",
   );
 }
 
@@ -111,7 +111,7 @@ export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseL
       table.get(callName(request.method))!.isOverridable
     ) {
       throw new ConnectError(
-        "Cannot change the application: this node's link passes only small packets; run the command on another node",
+        "Cannot change the application: this node's network connection drops large packets; run the command on another node",
         Code.FailedPrecondition,
       );
     }
@@ -132,7 +132,7 @@ export function warnOfMinority(
     const { alive, known } = core.headcount;
     const reached = known === 1 ? "no other member since its start" : `only ${alive} of ${known} members`;
     const trouble = hasBadLink
-      ? "this node's link passes only small packets, so the others may not learn of this change until it is repaired"
+      ? "this node's network connection drops large packets, so the others may not learn of this change until it is repaired"
       : `this node reaches ${reached}`;
     const response = await next(request);
     response.header.set(

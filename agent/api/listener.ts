@@ -167,7 +167,7 @@ async function tlsServer(
         log.info("API certificate renewed", { file: tls.certFile });
       },
       onRefused: (error) =>
-        log.error("new API certificate refused, the old one stays", { error: error.message }),
+        log.error("the new API certificate is unusable, keeping the old one", { error: error.message }),
     }),
   );
   const common = { ...files.pair, handshakeTimeout: headTimeoutMs, minVersion: "TLSv1.2" as const };

@@ -96,7 +96,10 @@ Deno.test("each role includes those before it", () => {
     { ...policy, principalOf: () => ({ name: "ann", role: "read" }) },
     { role: "admin" },
   );
-  assert.equal(refusal?.reason, 'Cannot answer: this needs the role "admin", and "ann" has "read"');
+  assert.equal(
+    refusal?.reason,
+    'Cannot handle the request: it needs the role "admin", and "ann" has the role "read"',
+  );
 });
 
 Deno.test("a wildcard bind address accepts all of the machine's addresses", () => {

@@ -29,10 +29,10 @@ export function wrongProtocol(
   }
   const client = `a gRPC or Connect client${needsHttp2 ? " over HTTP/2" : ""}`;
   const remedy = instead === undefined
-    ? "no call with plain JSON does the same"
+    ? "there is no equivalent call with plain JSON"
     : `with plain HTTP, use ${instead}`;
   return {
     status: isSupported ? 505 : 415,
-    message: `Cannot answer "${callName(method)}": it is a stream, which needs ${client}; ${remedy}`,
+    message: `Cannot handle "${callName(method)}": it is a stream, which needs ${client}; ${remedy}`,
   };
 }

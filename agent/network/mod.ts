@@ -184,7 +184,10 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       onMoved(address, isAssigned) {
         if (!isAssigned) {
           resets.runExclusive(() => networks.resetClients(address)).catch((error) =>
-            log.warn("cannot end the connections to a floating address", { address, reason: reasonOf(error) })
+            log.warn("cannot close the connections to a floating address", {
+              address,
+              reason: reasonOf(error),
+            })
           );
         }
         return addressesChanged();

@@ -75,13 +75,15 @@ export class NodeAddresses implements AsyncDisposable {
       // Subscribes first, so that no change after the first look is missed.
       this.#events = new AddressEvents();
     } catch (error) {
-      log.warn("the addresses of this machine are checked periodically", { error: reasonOf(error) });
+      log.warn("cannot watch this machine's IP addresses for changes, polling instead", {
+        error: reasonOf(error),
+      });
     }
     const network = this.read();
     if (isAutomatic(config.cluster)) this.#own = new OwnAddress(network, options);
     this.#checkFixed(network);
     if (this.#fixed.some(({ flag, isPresent }) => flag === ADVERTISE && !isPresent)) {
-      log.warn(`this machine does not have the address of ${ADVERTISE}, which is right only behind NAT`, {
+      log.warn(`this machine does not have the address of ${ADVERTISE}, which works only behind NAT`, {
         address: advertise?.host,
       });
     }
@@ -122,7 +124,10 @@ export class NodeAddresses implements AsyncDisposable {
     const { address } = learned;
     this.#own!.prove(learned);
     if (address !== former) {
-      this.#log.info("this node takes the address at which its first joiner reached it", { address, former });
+      this.#log.info("this node now announces the address at which the first joining node reached it", {
+        address,
+        former,
+      });
       this.#cluster!.moveTo(address);
       for (const listener of this.#listeners) listener();
     }
@@ -136,7 +141,7 @@ export class NodeAddresses implements AsyncDisposable {
       try {
         this.#check(cluster);
       } catch (error) {
-        this.#log.error("cannot follow the addresses of this machine", { reason: reasonOf(error) });
+        this.#log.error("cannot check this machine's IP addresses for changes", { reason: reasonOf(error) });
       }
     };
     check();
@@ -194,7 +199,7 @@ export class NodeAddresses implements AsyncDisposable {
         this.#log.info("this node has its address again", { address });
         cluster.reconnect();
       } else if (isLost && !wasLost) {
-        this.#log.warn("this node has lost its address, and waits for one", { address });
+        this.#log.warn("this node has lost its IP address, and is waiting for a new one", { address });
       }
       void this.#store();
     }

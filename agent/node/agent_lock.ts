@@ -82,7 +82,7 @@ async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_FOLDERS)
   for (const folder of SWEPT_FOLDERS[kind]) {
     if (!await isDirectory(`${dir}/${folder}`) || await isUnusedDirectory(`${dir}/${folder}`)) continue;
     throw new Error(
-      `Cannot use the ${kind} directory "${dir}": its folder "${folder}" has files that no agent has made, ` +
+      `Cannot use the ${kind} directory "${dir}": its subdirectory "${folder}" has files that no agent has created, ` +
         `and the agent would delete them; set --${kind}-dir to an empty directory`,
     );
   }

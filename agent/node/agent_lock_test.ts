@@ -84,7 +84,7 @@ Deno.test("an agent refuses a directory in which it would delete the files of ot
     const start = async () => (await lockAgent(paths))[Symbol.dispose]();
     await Deno.mkdir(`${dir}/${folder}/photos`, { recursive: true });
     for (const attempt of ["first", "second"]) {
-      await assert.rejects(start, /has files that no agent has made/, attempt);
+      await assert.rejects(start, /has files that no agent has created/, attempt);
     }
     await Deno.rename(`${dir}/${folder}/photos`, `${dir}/${folder}/lost+found`);
     await start();

@@ -31,7 +31,7 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
     if (open === undefined) continue;
     throw new RuntimeError(
       "precondition",
-      `Cannot allow "${open}": all workloads would reach the project ${folder}; allow app:NAME:${open}, or, if that is no project any more, ` +
+      `Cannot allow "${open}": all workloads could access the project ${folder}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
         `first run "hypercore node disallow project:${folder}"`,
     );
   }

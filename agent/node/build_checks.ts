@@ -49,7 +49,7 @@ async function checkProxy(): Promise<void> {
     env: { ...Deno.env.toObject(), ...PROXY_VARIABLES },
     timeoutMs: TIMEOUT_MS,
   });
-  if (code !== 0) throw new Error(stderr.trim() || `its process has ended with the exit code ${code}`);
+  if (code !== 0) throw new Error(stderr.trim() || `its process exited with code ${code}`);
   await askProxy(stack.use(await openProxy({ ...fixed, log: silentLog })));
 }
 
@@ -61,7 +61,9 @@ async function askProxy(proxy: Proxy): Promise<void> {
   using deadline = new AbortScope([], { timeoutMs: TIMEOUT_MS });
   const response = await fetch("http://unknown/", { client, signal: deadline.signal });
   await response.body?.cancel();
-  if (response.status !== 404) throw new Error(`an unknown host has the status ${response.status}`);
+  if (response.status !== 404) {
+    throw new Error(`a request for an unknown host got the status ${response.status}`);
+  }
 }
 
 /** Calls an API port that has a new certificate, with the client of the commands. */

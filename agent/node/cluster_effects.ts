@@ -104,7 +104,7 @@ export class ClusterEffects {
       case "lose-name":
         return this.#background(() => this.#loseName(effect));
       case "end-stopped":
-        log.info("ending a workload that was stopped for good", { id: effect.id });
+        log.info("removing the local container of a workload that was stopped for good", { id: effect.id });
         return this.#background(() => this.#end(effect, effect.from));
       case "extend":
         return this.#background(() => manager.extendUntil(effect.id, effect.untilMs));
@@ -163,7 +163,7 @@ export class ClusterEffects {
     const { evictions, signal, log, view } = this.#options;
     const { id, reason } = effect;
     const winner = view.nodeName(effect.winner);
-    log.info("ending the local instance of a workload that runs on another node", { id, winner, reason });
+    log.info("stopping the local container of a workload that runs on another node", { id, winner, reason });
     const options = { replaced: `it runs on node "${winner}": ${reason}`, remainingNodeId: effect.winner };
     this.#background(async () => {
       await evictions.awaitRoutes(effect.winner, signal);

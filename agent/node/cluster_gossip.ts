@@ -96,7 +96,9 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
           return cluster.sharedEvents.received(query);
         case GOSSIP.findLog:
           return void logs.answer(query).catch((error) => {
-            log.warn("cannot answer another node's search for a log", { error: String(error) });
+            log.warn("cannot respond to another node's search for a workload's log", {
+              error: String(error),
+            });
           });
         default:
           return answers.handle(query);
@@ -145,15 +147,20 @@ function followGossip(
     const writer = view.nodeName(record.version.writer);
     const text = lostRevision(record, writer) ??
       `record "${record.key}" of node "${writer}" was replaced and is kept in the history: ${reason}`;
-    log.warn("a record was replaced", { key: record.key, writer: record.version.writer, reason });
+    log.warn("a cluster record was overwritten by a conflicting change", {
+      key: record.key,
+      writer: record.version.writer,
+      reason,
+    });
     if (text !== "") events.emit(membership.self.name, { case: "note", value: text });
   };
   network.instances.onRefused = () => members.suspectClone();
   network.instances.onClone = ({ nodeId, host }) => {
     const node = view.nodeName(nodeId);
-    log.warn("refused a clone of a node", { node, from: host });
-    const text = `refused the machine at ${host}: it has the identity of node "${node}", which still runs; ` +
-      `switch it off; or there, ${RELEASE_FOLDERS}, empty its data directory, which deletes its volumes and backups, and join it as a new node`;
+    log.warn("rejected a machine that is a clone of a node", { node, from: host });
+    const text =
+      `rejected the machine at ${host}: it has the identity of node "${node}", which is still running. ` +
+      `Switch that machine off. Or, on that machine, ${RELEASE_FOLDERS}, empty its data directory, which deletes its volumes and backups, and join it as a new node`;
     events.emit(membership.self.name, { case: "note", value: text });
   };
   using stack = new DisposableStack();

@@ -89,7 +89,7 @@ export class FirewallPorts {
       },
     }).catch((error) => {
       this.#options.log.warn(
-        "the ports that containers reach are updated with the next check of the firewall",
+        "cannot update which ports of this node containers may reach, retrying at the next periodic check",
         {
           error: String(error),
         },

@@ -19,7 +19,7 @@ export function collectPeriodically(
     running ??= engine.collectGarbage(closing.signal).then((report) => {
       if (Object.values(report).some((count) => count > 0)) log.info("garbage collected", { ...report });
     }).catch((error) => {
-      log.warn("cannot collect garbage", { error: reasonOf(error) });
+      log.warn("cannot clean up the leftovers of removed containers", { error: reasonOf(error) });
     }).finally(() => running = undefined);
   };
   collect();

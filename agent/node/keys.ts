@@ -134,7 +134,7 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     if (refusals.length > 0) {
       throw refusals.find(({ cause }) => cause instanceof JoinNetworkError) ?? refusals[0];
     }
-    log.warn("cannot join yet, retrying", { reasons });
+    log.warn("cannot join the cluster yet, retrying", { reasons });
     const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LAST_RETRY_MS });
     await sleep(delayMs, signal);
   }

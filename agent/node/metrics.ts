@@ -96,7 +96,11 @@ export function proxyText(stats: ProxyStats): string {
   lines.push(`hypercore_proxy_sent_bytes_total ${stats.bytesOut}`);
   metric("hypercore_proxy_open_connections", "gauge", "Client connections open");
   lines.push(`hypercore_proxy_open_connections ${stats.openConnections}`);
-  metric("hypercore_proxy_waiting_requests", "gauge", "Requests that wait for a switching workload");
+  metric(
+    "hypercore_proxy_waiting_requests",
+    "gauge",
+    "Requests that wait for a workload that is temporarily unavailable",
+  );
   lines.push(`hypercore_proxy_waiting_requests ${stats.waitingRequests}`);
   const counter = (name: string, help: string, count: number) => {
     metric(name, "counter", help);
@@ -109,7 +113,7 @@ export function proxyText(stats: ProxyStats): string {
   );
   counter(
     "hypercore_proxy_evicted_connections_total",
-    "Connections of the largest client or workload that were closed to make room for others",
+    "Connections of the largest client or workload that were closed to free capacity for others",
     stats.evictedConnections,
   );
   counter(

@@ -270,7 +270,9 @@ export async function startNode(
 /** Throws the reason if this node cannot accept workloads. */
 async function requireReady({ runtimeCheck, engine }: NodeOptions, addresses: NodeAddresses): Promise<void> {
   addresses.assertPresent();
-  if (!runtimeCheck.hasResult) throw new Error("the first container has not started yet");
+  if (!runtimeCheck.hasResult) {
+    throw new Error("the agent is still testing whether this node can start containers");
+  }
   if (runtimeCheck.failure !== undefined) throw new Error(runtimeCheck.failure);
   await engine.health();
 }

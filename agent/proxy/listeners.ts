@@ -264,6 +264,9 @@ export class Listeners {
   #unrecognized(hostPort: number, reason: string): void {
     const { counters, notices } = this.options.context;
     counters.unrecognized++;
-    notices.warn(`${hostPort} ${reason}`, "proxy does not recognize a protocol", { hostPort, reason });
+    notices.warn(`${hostPort} ${reason}`, "the proxy does not recognize a client's protocol", {
+      hostPort,
+      reason,
+    });
   }
 }

@@ -503,7 +503,7 @@ class Supervisor implements ReplaceableProxy {
       for (const failure of failures) {
         this.options.log.error("proxy worker cannot open a port", { ...failure });
       }
-    }).catch((error) => this.options.log.error("proxy worker not started", { error: String(error) }));
+    }).catch((error) => this.options.log.error("cannot start a proxy worker", { error: String(error) }));
   }
 
   #unreserve(hostPort: number): void {

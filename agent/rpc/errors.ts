@@ -44,7 +44,7 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   }
   if (isDiskFull(error)) return toConnectError(diskFull("store the change"), log);
   log.error("a call failed unexpectedly", { error: error instanceof Error ? error.stack : String(error) });
-  return new ConnectError("Cannot answer: internal error, see the agent's log", Code.Internal);
+  return new ConnectError("Cannot handle the request: internal error, see the agent's log", Code.Internal);
 }
 
 /**

@@ -76,7 +76,7 @@ export function limitRequest(
   // A node of a later version would act on a field that this one only passes on.
   const unknown = message.$unknown?.[0];
   if (unknown !== undefined) {
-    throw denied("set field", `${schema.name}.${unknown.no}`, "it must be known to the agent");
+    throw denied("set field", `${schema.name}.${unknown.no}`, "only fields that the agent knows are allowed");
   }
   const rules = fields.find(({ typeName }) => typeName === schema.typeName)?.rules;
   for (const field of schema.fields) {

@@ -2,11 +2,11 @@
 
 /** The advice for a node whose data directory is to go. Its covered folders would be left as empty ones. */
 export const RELEASE_FOLDERS =
-  'run "hypercore agent --release-folders", which removes the paths of covered folders but no data';
+  'run "hypercore agent --release-folders", which unmounts the managed directories and deletes no data';
 
 /** Returns the advice to give up nodes, which begins with "run". `names` are the command's arguments. */
 export function adviseNodeLost(names = "NODE"): string {
-  return `run "hypercore node lost ${names}", which gives up all data that no other node or backup has`;
+  return `run "hypercore node lost ${names}", which discards all data that no other node or backup has`;
 }
 
 /** Returns the advice to give a plain folder snapshots, which begins with "run". */
@@ -16,5 +16,5 @@ export function adviseSnapshots(volume: string): string {
 
 /** Returns the ways to end an application's covered folders on a node, which begin with "as root". */
 export function adviseEndOfHome(node: string): string {
-  return `as root in the project's folder on ${node}, run "hypercore down --to-docker", which makes plain folders again, also without Docker`;
+  return `as root in the project's directory on ${node}, run "hypercore down --to-docker", which turns managed directories back into plain ones, even without Docker`;
 }

@@ -177,7 +177,7 @@ export function parseEnv(env: readonly string[]): string[] {
     }
     if (seen.has(key)) throw invalid(`env[${index}]`, key, "the key is listed twice");
     seen.add(key);
-    if (entry.includes("\0")) throw invalid(`env[${index}]`, key, "its value holds a NUL");
+    if (entry.includes("\0")) throw invalid(`env[${index}]`, key, "its value contains a NUL character");
     const bytes = utf8.encode(entry).length;
     if (bytes > MAX_ENV_ENTRY_BYTES) {
       throw invalid(`env[${index}]`, key, `an entry has at most ${MAX_ENV_ENTRY_BYTES} bytes`);
@@ -197,7 +197,7 @@ export function parseArgs(args: readonly string[], field = "args"): string[] {
   }
   let bytes = 0;
   for (const arg of args) {
-    if (arg.includes("\0")) throw invalid(field, arg, "an argument holds a NUL");
+    if (arg.includes("\0")) throw invalid(field, arg, "an argument contains a NUL character");
     bytes += utf8.encode(arg).length + 1;
   }
   if (bytes > MAX_ARGS_BYTES) {

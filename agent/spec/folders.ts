@@ -92,12 +92,12 @@ export function pinnedHome({ mounts }: Mounting): string | undefined {
 /** Returns how a workload gets to another node despite its pinned folders, for error messages. */
 export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" | "mounts">): string {
   if (pinnedHome({ mounts }) !== undefined) {
-    return 'to use another node, copy the project with its data there and run "hypercore checkout APP FOLDER" and "hypercore up" as root';
+    return 'to use another node, copy the project with its data there and run "hypercore checkout APP DIR" and "hypercore up" as root';
   }
   const choice = replica === undefined
     ? "spawn it with --node NODE"
     : 'deploy it with the placement constraint "node.hostname == NODE"';
-  return `to use the folder of another node, copy the data there and ${choice}`;
+  return `to use the directory of another node, copy the data there and ${choice}`;
 }
 
 /** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */

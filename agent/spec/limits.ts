@@ -149,6 +149,6 @@ export const REMEDIES = {
   milliCpus: "lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit",
   memoryBytes:
     "stop something, lower mem_reservation, --mem or a microVM's mem_limit, or add memory or a node",
-  workloads: "remove ended workloads, or add a node",
+  workloads: "remove workloads that have exited, or add a node",
   hostPorts: "publish fewer ports, or reach services by domains on one port",
 } as const;

@@ -441,7 +441,7 @@ function parseSleep(request: VmSpawnRequest): number | undefined {
   const { sleepAfterMs, publish, networks, job } = request;
   if (sleepAfterMs === 0) return undefined;
   const refuse = (reason: string) => invalid("sleep_after_ms", String(sleepAfterMs), reason);
-  if (job !== undefined) throw refuse("a job cannot sleep, because it ends by itself");
+  if (job !== undefined) throw refuse("a job cannot sleep, because it exits by itself");
   if (publish.some(({ protocol }) => protocol === "udp")) throw refuse("a published UDP port cannot wake it");
   if (Object.keys(httpPortsOf(request)).length + publish.length + networks.length === 0) {
     throw refuse("nothing could wake it, because it has no ports and no private network");

@@ -227,7 +227,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   [
     "a job that sleeps",
     { sleepAfterMs: 1000, job: {} },
-    /sleep_after_ms "1000": a job cannot sleep, because it ends by itself/,
+    /sleep_after_ms "1000": a job cannot sleep, because it exits by itself/,
   ],
   ["an idle time-out too long", { idleTimeoutMs: 86_400_001 }, /idle_timeout_ms "86400001"/],
   ["too many processes", { pidsLimit: MAX_PIDS + 1 }, /pids_limit/],

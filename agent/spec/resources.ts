@@ -74,7 +74,7 @@ export function allocatedMib(request: MemoryRequest): number {
 export function askedMemoryText(spec: MemorySpec): string {
   const [all, own] = [allocatedBytes(spec), spec.memoryBytes].map((bytes) => Math.floor(bytes / MEBIBYTE));
   const parts = isVm(spec) ? ` (${own} for the workload and ${all - own} for its virtual machine)` : "";
-  return `${all} MiB of memory are asked for${parts}`;
+  return `${all} MiB of memory are requested${parts}`;
 }
 
 /**

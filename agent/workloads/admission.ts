@@ -145,14 +145,14 @@ export class AdmissionLedger {
     if (allocation.reservedMilliCpus > left.milliCpus) {
       return refuse(
         "exhausted",
-        `${allocation.reservedMilliCpus / 1000} vCPUs are asked for, ${left.milliCpus / 1000} of ` +
+        `${allocation.reservedMilliCpus / 1000} vCPUs are requested, and ${left.milliCpus / 1000} of ` +
           `${this.capacity.milliCpus / 1000} are left; ${REMEDIES.milliCpus}`,
       );
     }
     if (allocatedBytes(allocation) > left.memoryBytes) {
       return refuse(
         "exhausted",
-        `${askedMemoryText(allocation)}, ${mebibytes(left.memoryBytes)} of ` +
+        `${askedMemoryText(allocation)}, and ${mebibytes(left.memoryBytes)} of ` +
           `${mebibytes(this.capacity.memoryBytes)} MiB are left; ${REMEDIES.memoryBytes}`,
       );
     }
@@ -189,7 +189,7 @@ export class AdmissionLedger {
       // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
       const folder = commonFolder(allocation.writtenFolders ?? [], other.writtenFolders ?? []);
       if (folder !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
-        return refuse("already-exists", `the folder "${folder}" belongs to ${id}`);
+        return refuse("already-exists", `the directory "${folder}" belongs to ${id}`);
       }
     }
   }

@@ -228,7 +228,7 @@ export class WorkloadContext {
         const { engine, log } = this.options;
         if (isChanged) await engine.setLabels(id, encode(workload.record));
         if (!mustEnd) return;
-        log.info("ending an unhealthy workload", { id });
+        log.info("stopping an unhealthy workload", { id });
         using scope = new AbortScope([workload.abort.signal, this.closing.signal]);
         await engine.end(id, { graceMs: spec.stopGraceMs, signal: scope.signal });
       }));

@@ -108,7 +108,7 @@ export class DiskWatch implements AsyncDisposable {
     this.#cancelTimer = setTimer(() => {
       this.#polling = this.#poll().then(() => this.#hasFailed = false, (error) => {
         // Logged only for the first of several consecutive failures, because the poll is repeated every second.
-        if (!this.#hasFailed) log.warn("cannot watch the disk", { error: reasonOf(error) });
+        if (!this.#hasFailed) log.warn("cannot check the free space of the disk", { error: reasonOf(error) });
         this.#hasFailed = true;
       }).then(() => {
         this.#polling = undefined;

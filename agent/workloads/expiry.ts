@@ -62,7 +62,9 @@ export class Expiry implements Disposable {
     const wantedMs = Math.round(nowMs()) + parseTtlSeconds(seconds) * 1000;
     if (msUntilExpiry(request, nowMs()) <= 0) throw refuse(EXPIRED);
     if (phase === "stopping") throw refuse("it is being removed");
-    if (request.expiresAtMs === 0n) throw refuse("its time begins only when it has started");
+    if (request.expiresAtMs === 0n) {
+      throw refuse("it has not started yet, so its time to live is not running yet");
+    }
     return await this.extendUntil(workload, wantedMs);
   }
 

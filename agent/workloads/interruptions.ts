@@ -63,7 +63,10 @@ export async function restartWorkload(
     context.closing.signal.throwIfAborted();
   }
   if (workload.phase === "sleeping") {
-    throw new RuntimeError("exhausted", `Cannot restart workload "${id}": its node has no room for it`);
+    throw new RuntimeError(
+      "exhausted",
+      `Cannot restart workload "${id}": its node has no free capacity for it`,
+    );
   }
 }
 
@@ -227,7 +230,7 @@ function problemOf({ id, spec, phase, reason, health }: Workload): string {
 function requireSuspendable({ id, spec, record, hold, phase }: Workload): void {
   const isMoving = (hold ?? record.takenFrom ?? record.givenTo) !== undefined;
   if (phase === "stopping" || (!isMoving && spec.job === undefined)) return;
-  const reason = isMoving ? "it is being moved" : "it is a job, which must end first";
+  const reason = isMoving ? "it is being moved" : "it is a job, which must finish first";
   throw new RuntimeError("precondition", `Cannot interrupt workload "${listedName(spec) ?? id}": ${reason}`);
 }
 

@@ -99,7 +99,7 @@ Deno.test("a job is not suspended, because it would run twice", async () => {
   const { manager } = await startManager();
   await using _manager = manager;
   const job = await manager.spawn(request({ mounts, ports: {}, restart: "no", job: {} }));
-  await assert.rejects(manager.suspendUsers(["pg"], "a test"), /it is a job, which must end first/);
+  await assert.rejects(manager.suspendUsers(["pg"], "a test"), /it is a job, which must finish first/);
   assert.equal(job.phase, "running");
 });
 

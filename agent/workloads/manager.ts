@@ -129,7 +129,10 @@ export class WorkloadManager implements AsyncDisposable {
   reportRefusedConnections(address: string, reason: string): void {
     const id = this.at(address)?.id;
     if (id === undefined) return;
-    this.#context.options.log.warn("new connections of a workload are dropped", { id, reason });
+    this.#context.options.log.warn(
+      "dropping new connections of a workload that has reached a connection limit",
+      { id, reason },
+    );
     this.#context.emit("connections-dropped", id, reason);
   }
 

@@ -486,9 +486,9 @@ Deno.test("a service needs its reservation and free memory, and a spawn its limi
   const [first] = await Promise.all(Array.from({ length: 12 }, () => service(0n)));
   const reserved = await service(200n);
   await manager.spawn(request({ memory: 300 }));
-  await assert.rejects(service(101n), /101 MiB of memory are asked for, 100 of/);
+  await assert.rejects(service(101n), /101 MiB of memory are requested, and 100 of/);
   use(reserved, 150);
   assert.equal(manager.room().memoryBytes, 100 << 20, "use within a reservation counts once");
   use(first, 95);
-  await assert.rejects(service(0n), /8 MiB of memory are asked for, 5 of/);
+  await assert.rejects(service(0n), /8 MiB of memory are requested, and 5 of/);
 });

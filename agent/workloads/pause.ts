@@ -38,15 +38,15 @@ export async function whilePaused(
     const timeout = new AbortController();
     using scope = new AbortScope([closing.signal, timeout.signal]);
     const { signal } = scope;
-    let reason = ": another one that shares its volumes is busy";
+    let reason = ": another workload that shares its volumes is busy";
     const cancel = setTimer(() => {
       timeout.abort(new RuntimeError("timeout", `Cannot pause workload "${id}"${reason}`));
     }, MAX_PAUSE_MS);
     const pause = async () => {
       if (!ids.some((each) => workloads.has(each))) {
-        throw new RuntimeError("not-found", `Cannot pause workload "${id}": it has ended`);
+        throw new RuntimeError("not-found", `Cannot pause workload "${id}": it has exited`);
       }
-      reason = ": others that are paused with it are busy";
+      reason = ": other workloads that must be paused together with it are busy";
       await onIdle?.(signal);
       reason = ` any longer: the limit is ${MAX_PAUSE_MS / 1000} s`;
       await pauseAll(context, [first, ...others], { work, signal });

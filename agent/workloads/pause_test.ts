@@ -65,7 +65,7 @@ Deno.test("a workload is not paused while another one that shares its volume is 
     manager.whilePaused(ids[0], () => Promise.resolve()),
     new RuntimeError(
       "timeout",
-      `Cannot pause workload "${ids[0]}": another one that shares its volumes is busy`,
+      `Cannot pause workload "${ids[0]}": another workload that shares its volumes is busy`,
     ),
   );
   await settle();

@@ -74,7 +74,7 @@ Deno.test("an image without the required signature is not started", async () => 
   await using _manager = manager;
   await assert.rejects(manager.spawn(request()), {
     code: "not-found",
-    message: /policy "cluster" refuses it: permissions\.required_signatures: image "web:1" .* "release": /,
+    message: /policy "cluster" rejects it: permissions\.required_signatures: image "web:1" .* "release": /,
   });
   assert.deepEqual([await engine.list(), manager.usage.workloads], [[], 0]);
   engine.signers.set("web:1", "release");

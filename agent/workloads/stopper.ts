@@ -96,7 +96,7 @@ function retryLater(context: WorkloadContext, workload: Workload, options: StopO
   workload.stopFailures = failures;
   workload.setTimer(setTimer(() => {
     context.background(
-      "cannot stop a workload yet",
+      "cannot stop a workload, will retry",
       workload.id,
       () => stopWorkload(context, workload, options),
     );

@@ -62,7 +62,7 @@ export class Supervisor {
         }
       } catch (error) {
         if (closing.signal.aborted) return;
-        log.warn("the event stream broke, opening it again", { error: reasonOf(error) });
+        log.warn("lost the event stream of the container runtime, reconnecting", { error: reasonOf(error) });
       }
       if (!closing.signal.aborted) await this.#context.pause(RETRY_MS);
     }
@@ -78,7 +78,7 @@ export class Supervisor {
       workload.oomReason = OOM_REASONS[event.cause];
       return context.emit("oom-killed", id, workload.oomReason);
     }
-    context.background("cannot handle the end of a container", id, () => {
+    context.background("cannot handle the exit of a container", id, () => {
       return context.queue.run(id, () => this.#exited(event));
     });
   }
@@ -119,7 +119,7 @@ export class Supervisor {
     const delayMs = workload.skipsBackoff
       ? 0
       : Math.min(plan.delayMs, Math.max(0, plan.restartAtMs - nowMs()));
-    log.info("workload ended, starting it again", { id, exitCode: ending.exitCode, delayMs });
+    log.info("workload exited, restarting it", { id, exitCode: ending.exitCode, delayMs });
     this.#context.emit("exited", id, exit);
     this.#restartIn(workload, delayMs);
     void this.#context.syncRoutes(); // not awaited, because the restart is queued behind this operation
@@ -167,7 +167,7 @@ export class Supervisor {
     workload.record = { ...record, outcome };
     this.#context.ledger.retire(id);
     workload.enter(outcome, reason);
-    this.#context.options.log.info("workload ended and is not restarted", { id, outcome, reason });
+    this.#context.options.log.info("workload exited and is not restarted", { id, outcome, reason });
     this.#context.emit(outcome, id, reason);
     await this.#context.syncRoutes();
     await this.#settle(workload);
@@ -204,7 +204,7 @@ export class Supervisor {
     if (spec.job?.isTemporary) {
       const remove = () => stopWorkload(this.#context, workload);
       workload.setTimer(setTimer(() => {
-        this.#context.background("cannot remove a job yet", id, remove);
+        this.#context.background("cannot remove a finished job, will retry", id, remove);
       }, TEMPORARY_MS));
     }
     const { signal } = this.#context.closing;
@@ -443,12 +443,12 @@ export class Supervisor {
     const { engine, log, nowMs } = context.options;
     switch (action.kind) {
       case "report":
-        return log.error("cannot adopt a container, leaving it as it is", {
+        return log.error("cannot take over an existing container, leaving it as it is", {
           id: action.id,
           reason: action.reason,
         });
       case "remove":
-        log.info("removing what an unfinished spawn left", { id: action.id });
+        log.info("removing the leftovers of an interrupted spawn", { id: action.id });
         return await engine.remove(action.id, { graceMs: 0, signal: context.closing.signal });
       case "forget": {
         const workload = context.workloads.get(action.id)!;
@@ -459,7 +459,11 @@ export class Supervisor {
       case "stop": {
         const workload = this.#know(action.container, action.record);
         // Awaiting the stop here would cause a deadlock, because the stop is queued behind this operation.
-        context.background("cannot stop a workload yet", workload.id, () => stopWorkload(context, workload));
+        context.background(
+          "cannot stop a workload, will retry",
+          workload.id,
+          () => stopWorkload(context, workload),
+        );
         return;
       }
       case "decide":

@@ -26,7 +26,7 @@ Deno.test("a VM is allocated its whole memory until it ends, also by the next ag
   assert.equal(node.manager.usage.memoryBytes, 0);
   await assert.rejects(
     node.manager.spawn(request({ ...VM, memory: 8000 })),
-    /asked for \(8000 for the workload and \d+ for its virtual machine\), 8192 of 8192 MiB are left/,
+    /requested \(8000 for the workload and \d+ for its virtual machine\), and 8192 of 8192 MiB are left/,
   );
 });
 

@@ -53,7 +53,10 @@ export async function discardVolumes(context: WorkloadContext, workload: Workloa
       await volumes.handover.discard(name);
       continue;
     }
-    log.warn("a volume stays, because the node that took it over does not have it", { id, volume: name });
+    log.warn("keeping a moved volume on this node, because its new node does not have the data", {
+      id,
+      volume: name,
+    });
   }
 }
 

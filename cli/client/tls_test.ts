@@ -58,7 +58,7 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
       const { code, err } = await runCli(["leave", "--api", api], { env: { HYPERCORE_TOKEN: token } });
       assert.deepEqual([code, err], [
         1,
-        'hypercore: Cannot answer: this needs the role "admin", and "ann" has "read"\n',
+        'hypercore: Cannot handle the request: it needs the role "admin", and "ann" has the role "read"\n',
       ]);
     }
     const listed = await runCli(["token", "list", "--api", address], { env });

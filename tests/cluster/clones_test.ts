@@ -41,7 +41,7 @@ Deno.test("a clone of a node cannot act as that node", async (t) => {
   await t.step("it does not start beside the node, and never takes part in gossip", async () => {
     await assert.rejects(start("early"), REFUSED);
     assert.equal(n1.running.cluster.membership.named("early"), undefined);
-    assert(warnings.includes("refused a clone of a node"));
+    assert(warnings.includes("rejected a machine that is a clone of a node"));
   });
 
   await t.step("one that reaches the members only after its start is refused, and ends", async () => {

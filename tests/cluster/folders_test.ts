@@ -187,7 +187,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     assert.match(steps.find((step) => step.id === id && step.step === "failed")!.detail, reason);
     await assert.rejects(
       follow(apps.deploy(shop(db("7")))),
-      /is cordoned.*to use the folder of another node/,
+      /is cordoned.*to use the directory of another node/,
     );
     const { warnings } = await succeeds(apps.deploy(shop(db("8", { constraints: [`node.name=${away}`] }))));
     assert.match(warnings[0], new RegExp(`of ${away}; what it wrote on ${home} is not copied`));

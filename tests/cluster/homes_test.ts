@@ -91,7 +91,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       await cli("checkout blog second", { node: n2 }),
       /missing: \S+second\/data, whose files are at n1:\S+first\/data/,
     );
-    assert.match(await cli("up -d", { at: "first", code: 1 }), /its home is \S+second on n2/);
+    assert.match(await cli("up -d", { at: "first", code: 1 }), /its project directory is \S+second on n2/);
     assert.match(await cli("-p second up -d --yes", { node: n2, at: "second", code: 1 }), /-p blog/);
     write(`${dir}/second/data/.gitkeep`, "");
     assert.match(

@@ -94,14 +94,14 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
   await step("only root at home deploys a project with real paths", async () => {
     write("clone/shop", data);
     for (const line of ["up -d --yes", "run --yes web"]) {
-      await refused(line, /its home is ~\/shop on n1/, { folder: "clone/shop" });
-      await refused(line, /its home is ~\/shop on n1/, admin);
+      await refused(line, /its project directory is ~\/shop on n1/, { folder: "clone/shop" });
+      await refused(line, /its project directory is ~\/shop on n1/, admin);
     }
     assert.ok(!existsSync(`${dir}/clone/shop/data`));
     for (const method of ["AppService/Deploy", "AppService/Run"]) {
       for (const [token, folder] of [[admin.token, "~/shop"], [ROOT, "~/clone/shop"]]) {
         const forged = { ...application("shop"), home: { folder } };
-        assert.match(await call(method, { token, application: forged }), /its home is/);
+        assert.match(await call(method, { token, application: forged }), /its project directory is/);
       }
     }
     assert.match(
@@ -221,7 +221,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       assert.match(await call("AppService/CancelCopy", cancel), /only root/);
       await assert.rejects(
         begin("shop", { ...operator, kind: "docker", volume: "shop_new" }).next(),
-        /its home is/,
+        /its project directory is/,
       );
     } finally {
       life.abort();
@@ -236,7 +236,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("down", gone);
     const deploy = () => call("AppService/Deploy", { ...operator, application: application("gone") });
     await cli("remove --purge --yes gone", admin);
-    assert.match(await deploy(), /its home is/);
+    assert.match(await deploy(), /its project directory is/);
     await cli("remove --purge --yes gone");
     const bind = { type: "bind", source: "~/gone/data", target: "/data" };
     assert.match(
@@ -313,7 +313,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await refused("up -d", /Cannot deploy "shop": that reverts an image/);
     await cli("down");
     await refused("up -d --yes", /nothing was changed/, { answer: "n" });
-    await refused("up -d --yes", /its home is/, admin);
+    await refused("up -d --yes", /its project directory is/, admin);
     await cli("up -d", { answer: "y" });
   });
 
@@ -332,7 +332,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     for (const token of [scoped, admin]) {
       await refused(
         "update shop --image web:2",
-        /its home is ~\/shop on n1; run this there as root$/m,
+        /its project directory is ~\/shop on n1; run this there as root$/m,
         token,
       );
     }

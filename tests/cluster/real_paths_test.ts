@@ -307,7 +307,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
 
   await step("a clone gets neither the application nor its files", async () => {
     project("clones/shop", { db });
-    assert.match(await cli("up --yes", { code: 1 }), /its home is ~\/shop on n1/);
+    assert.match(await cli("up --yes", { code: 1 }), /its project directory is ~\/shop on n1/);
     assert.deepEqual([placed("shop-db"), existsSync(`${root.cwd}/db`)], [["n1 ~/shop/db"], false]);
   });
 });

@@ -199,7 +199,7 @@ Deno.test("a deploy that changes a protection names the nodes that lack it", asy
   const first = versions(...Object.values(proxies)).join();
   assert.match(first, /^[0-9a-f]{16}$/);
   await n3[Symbol.asyncDispose]();
-  assert.match(await warningsOf([OFFICE]), /protections of the routes have not reached n3\./);
+  assert.match(await warningsOf([OFFICE]), /allow lists of the routes have not reached n3\./);
   assert.ok(!versions(proxies.n1, proxies.n2).includes(first));
   assert.equal(await warningsOf([OFFICE], { memory: 128 }), "");
 });

@@ -199,7 +199,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
       hstsSeconds: undefined,
       trustedProxies: "unknown",
     });
-    assert.match(await ok(n3, "certificates"), /not renewed: the setting acme is suspended/);
+    assert.match(await ok(n3, "certificates"), /not renewed: the setting acme is quarantined/);
     assert.match(await ok(n3, "settings"), /^hsts +365d +suspended/m);
   });
 

@@ -164,7 +164,10 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
   });
 
   await t.step("a call that the Go node does not answer fails with the reason", async () => {
-    await assert.rejects(n1.call(LOGS, { id: "go-1" }), /node "go": it runs the original Hypercore/);
+    await assert.rejects(
+      n1.call(LOGS, { id: "go-1" }),
+      /node "go": it runs the upstream Go version of Hypercore/,
+    );
   });
 
   await t.step("a workload of the Go node can be stopped through any of our nodes", async () => {

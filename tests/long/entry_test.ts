@@ -166,7 +166,7 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
           /another machine has it \(MAC address 02:00:00:00:00:03\)/,
         ],
         ["--floating-address", "192.0.2.100", /in no network of this machine \(10.77.0.1\/24\)/],
-        ["--entry-command", `${dir}/failing`, /check\S+ ended with exit code 3: no such zone/],
+        ["--entry-command", `${dir}/failing`, /check\S+ exited with code 3: no such zone/],
       ] as const
     ) {
       n1.flags = [flag, value];

@@ -202,6 +202,6 @@ Deno.test("two members report that no workloads are rescheduled after a failure"
   const notes = n2.notes.filter((note) => /reschedule/.test(note));
   assert.deepEqual(notes, [
     "With two members no workloads are rescheduled when one fails, unless both run with --respawn-quorum any",
-    "Cannot reschedule workloads: 1 of 2 members can be reached; with two members that requires --respawn-quorum any",
+    "Cannot reschedule workloads: 1 of 2 members can be reached; with two members, rescheduling requires --respawn-quorum any",
   ]);
 });

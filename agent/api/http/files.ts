@@ -57,7 +57,7 @@ export async function download(
     async pull(controller) {
       // Hono would print an error of the stream with its stack.
       const part = await next().catch((error) =>
-        log.debug("a download ended early", { error: String(error) })
+        log.debug("a download was interrupted", { error: String(error) })
       );
       if (part && !part.done) return controller.enqueue(part.value.data);
       await end();

@@ -167,9 +167,12 @@ export class SessionList {
     try {
       await writeAtomically(path, JSON.stringify([...this.#sessions]));
     } catch (error) {
-      log.warn("cannot store the sessions of the dashboard; they end with the agent", {
-        reason: reasonOf(error),
-      });
+      log.warn(
+        "cannot store the sessions of the dashboard; users must log in again after the agent restarts",
+        {
+          reason: reasonOf(error),
+        },
+      );
       this.#isChanged = true;
       // The old file may list a closed session. A removal also works on a full disk.
       await Deno.remove(path).catch((error) => {

@@ -254,7 +254,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     const allowed = ["/login", "/logout"].includes(path) ? ["POST"] : ROUTES[path]?.methods;
     const method = c.req.method === "HEAD" ? "GET" : c.req.method;
     if (allowed !== undefined && !allowed.includes(method)) {
-      const error = `Cannot answer ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
+      const error = `Cannot handle ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
       return c.json({ error }, 405, { allow: allowed.join(", ") });
     }
     using held = new DisposableStack();
@@ -322,7 +322,7 @@ function failure(error: unknown, c: AppContext, log: Log): Response {
   if (error instanceof HttpError) return c.json({ error: error.message }, error.status);
   if (error instanceof RuntimeError) return c.json({ error: error.message }, 400);
   log.error("a request failed unexpectedly", { error: error instanceof Error ? error.stack : String(error) });
-  return c.json({ error: "Cannot answer: internal error, see the agent's log" }, 500);
+  return c.json({ error: "Cannot handle the request: internal error, see the agent's log" }, 500);
 }
 
 async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {

@@ -141,7 +141,7 @@ function connectPath(method: DescMethod, { schemas, comments }: { schemas: Schem
 function responses(content: object, error: Schema) {
   return {
     "200": { description: "OK", content },
-    default: { description: "Refused or failed", content: json(error) },
+    default: { description: "Rejected or failed", content: json(error) },
   };
 }
 

@@ -123,7 +123,7 @@ async function openTls(
 /** Waits for a socket's `event`. Its listener for errors stays: one that the session no longer handles would end the process. */
 export function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
   const { promise, resolve, reject } = Promise.withResolvers<S>();
-  const timer = setTimeout(() => socket.destroy(new Error("it did not answer in time")), CONNECT_MS);
+  const timer = setTimeout(() => socket.destroy(new Error("it did not respond in time")), CONNECT_MS);
   socket.on("error", reject);
   socket.once("close", () => reject(new Error("the connection was closed during the handshake")));
   socket.once(event, () => resolve(socket));

@@ -159,7 +159,7 @@ export class ApiTokens {
   /** Removes a token, also a suspended one. Throws `not-found`. */
   async remove(name: string): Promise<void> {
     if (!NAME.test(name) || this.#records.table.get(PREFIX + name)?.value === undefined) {
-      throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": there is none`);
+      throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": it does not exist`);
     }
     await this.#records.remove(PREFIX + name);
   }

@@ -50,7 +50,9 @@ export async function callBack(
   options: { prober: Pick<PortProber, "probe">; transcript: Uint8Array; signal: AbortSignal },
 ): Promise<Purpose[]> {
   const { prober, transcript, signal } = options;
-  if (isIP(host) === 0) throw new Error("the address to call back is no IP address");
+  if (isIP(host) === 0) {
+    throw new Error("the address at which the member should test this node is not an IP address");
+  }
   const closed = await Promise.all(PURPOSES.map(async (purpose) => {
     const port = ports.find((each) => each.purpose === purpose)?.port;
     if (port === undefined) return [];

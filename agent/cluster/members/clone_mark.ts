@@ -17,7 +17,7 @@ export function refuseClone(dataDir: string): void {
 
 /** Returns what has happened to a clone, and what its operator can do. */
 export function describeClone(dataDir: string): string {
-  return "another machine was running with this node's identity, so one of them is a clone; " +
-    `to make this one a new node, ${RELEASE_FOLDERS}, empty "${dataDir}", which deletes its volumes and backups, and join with a token; ` +
-    `to let it replace the other, switch that off for good, which gives up its newer data, and delete "${dataDir}/${CLONE_FILE}"`;
+  return "another machine was running with this node's identity, so one of the two machines is a clone. " +
+    `To make this machine a new node, ${RELEASE_FOLDERS}, empty "${dataDir}", which deletes its volumes and backups, and join with a token. ` +
+    `To let this machine replace the other one, switch the other machine off for good, which discards its newer data, and delete "${dataDir}/${CLONE_FILE}"`;
 }

@@ -200,7 +200,7 @@ async function secured(
   await once(socket, "connect", { signal: scope.signal }).catch((cause) => {
     const noRoute = `this machine has no route to it over IPv${host.includes(":") ? 6 : 4}`;
     const reason = NO_ROUTE.includes(cause?.code) ? noRoute : reasonOf(cause);
-    throw new ConnectError(scope.signal.aborted ? "it does not answer" : reason, { cause });
+    throw new ConnectError(scope.signal.aborted ? "it does not respond" : reason, { cause });
   });
   await once(socket, "secureConnect", { signal });
 }

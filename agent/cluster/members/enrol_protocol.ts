@@ -13,14 +13,16 @@ export const ENROL_TIMEOUT_MS = 15_000;
 
 /** Reasons for which a member refuses to enrol a node, with messages for the operator. */
 export const ENROL_REFUSALS = {
-  version: "it speaks another version of the protocol between nodes; install the build that it runs",
+  version:
+    "it speaks another version of the protocol between nodes; install the version of Hypercore that the member runs",
   token:
     "the join token is unknown, has expired or is used up; create one on a member: hypercore node join-token create",
   identity: "the signature of this node's identity is invalid",
   denied: "this node was revoked; to join again, it needs a new data directory",
   clone: "another machine runs with this node's identity",
   "no-secret": "its cluster has no secret; join without a token: hypercore agent --join ADDRESS",
-  "not-enrolled": "this node is not a member; create a join token on one: hypercore node join-token create",
+  "not-enrolled":
+    "this node is not a member; create a join token on a member: hypercore node join-token create",
 } as const;
 
 /** Reason for which a member refuses to enrol a node. */

@@ -107,7 +107,7 @@ export class EnrolServer {
       writeFrame(socket, toBinary(EnrolResponseSchema, create(EnrolResponseSchema, response)));
       socket.end();
     } catch (error) {
-      this.#options.log.debug("a request to join was refused", { reason: reasonOf(error) });
+      this.#options.log.debug("rejected a request to join the cluster", { reason: reasonOf(error) });
       socket.destroy();
     }
   }
@@ -119,7 +119,7 @@ export class EnrolServer {
     const refuse = (refusal: EnrolRefusal) => {
       // Requests without a token are routine checks for new keys, so their refusals are logged at debug level.
       const level = request.tokenId === "" ? "debug" : "warn";
-      log[level]("refused a node that wants to join", {
+      log[level]("rejected a node that wants to join", {
         node: joiner.name,
         id: joiner.id,
         reason: refusal,

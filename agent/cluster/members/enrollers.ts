@@ -46,7 +46,10 @@ export class Enrollers {
     } catch (error) {
       isNew = true;
       if (!(error instanceof Deno.errors.NotFound)) {
-        log.warn("cannot read who enrolled the members", { file: path, reason: reasonOf(error) });
+        log.warn("cannot read the file that says which node admitted each member", {
+          file: path,
+          reason: reasonOf(error),
+        });
       }
     }
     for (const record of records.table.records) {
@@ -140,7 +143,7 @@ export class Enrollers {
       this.#isStale = false;
       await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
     }).catch((error) => {
-      this.#options.log.error("cannot store who enrolled the members", { reason: reasonOf(error) });
+      this.#options.log.error("cannot store which node admitted each member", { reason: reasonOf(error) });
     });
   }
 }

@@ -215,7 +215,7 @@ export class Members implements AsyncDisposable {
       // They would run beside their successors.
       await options.endWorkloads();
       throw new FormerMemberError(
-        `Cannot start: the cluster has revoked this node; to join as a new one, ${RELEASE_FOLDERS}, and delete all in its data directory ` +
+        `Cannot start: the cluster has revoked this node; to join as a new node, ${RELEASE_FOLDERS}, and delete everything in its data directory ` +
           "except volumes/, whose data is then kept under other names; that deletes its keys and the backups that it stores",
       );
     }
@@ -276,7 +276,9 @@ export class Members implements AsyncDisposable {
     note();
     const check = () =>
       this.#check(membership).catch((error) => {
-        this.#options.log.warn("cannot check this node's enrolment", { reason: reasonOf(error) });
+        this.#options.log.warn("cannot check whether this node is still a member of the cluster", {
+          reason: reasonOf(error),
+        });
       });
     const timer = setInterval(check, CHECK_INTERVAL_MS);
     return {
@@ -321,7 +323,9 @@ export class Members implements AsyncDisposable {
     if (disputed.length > 0) throw new Error(describeDispute(disputed));
     if (isRevoked && !this.#isRevoked) {
       this.#isRevoked = true;
-      this.#options.log.error("the cluster has revoked this node: its members refuse it from now on");
+      this.#options.log.error(
+        "the cluster has revoked this node: the members reject its connections from now on",
+      );
       await this.#options.endWorkloads();
     }
   }
@@ -337,7 +341,9 @@ export class Members implements AsyncDisposable {
 
   async #endClone(): Promise<void> {
     const { dataDir, endWorkloads, log } = this.#options;
-    log.error("the members refuse this machine: stopping", { reason: describeClone(dataDir) });
+    log.error("stopping, because the members reject this machine as a clone of another node", {
+      reason: describeClone(dataDir),
+    });
     await markAsClone(dataDir).finally(endWorkloads);
   }
 
@@ -365,7 +371,7 @@ export class Members implements AsyncDisposable {
     });
     for (const { keys, nodeId, address } of outcome.answers) {
       if (!await this.keyring!.install(keys)) continue;
-      log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
+      log.info("received the keys that the cluster changed while this node was offline", { from: nodeId });
       this.#membership?.keepJoining([formatHostPort(address)]);
     }
     return outcome;
@@ -388,7 +394,10 @@ export class Members implements AsyncDisposable {
   #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {
     const { records, log } = this.#options;
     records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
-      log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
+      log.error("cannot discard the cluster records that a revoked node wrote", {
+        node: nodeId,
+        reason: reasonOf(error),
+      });
     });
   }
 

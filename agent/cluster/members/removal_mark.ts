@@ -20,5 +20,5 @@ export function refuseRemoved(dataDir: string): void {
 }
 
 function describe(dataDir: string): string {
-  return `this node was removed from its cluster; to join as a new one, run "hypercore uninstall", empty "${dataDir}", which deletes all data that is left there, and install with a new token`;
+  return `this node was removed from its cluster; to join as a new node, run "hypercore uninstall", empty "${dataDir}", which deletes all data that is left there, and install with a new token`;
 }

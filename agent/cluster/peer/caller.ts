@@ -15,5 +15,8 @@ export const CALLER = createContextKey<Caller | undefined>(undefined, { descript
 export function callerOf(context: Pick<HandlerContext, "values">): Caller {
   const caller = context.values.get(CALLER);
   if (caller !== undefined) return caller;
-  throw new ConnectError("Cannot answer: only nodes of the cluster may ask this", Code.PermissionDenied);
+  throw new ConnectError(
+    "Cannot handle the request: only nodes of the cluster may send it",
+    Code.PermissionDenied,
+  );
 }

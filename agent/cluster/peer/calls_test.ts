@@ -163,7 +163,7 @@ Deno.test("the deadline of a unary call reaches the other node", async () => {
     },
   });
   const client = pair.a.peers.client(PeerService, "b");
-  const late = is("timeout", /^Cannot cordon on node "b": it did not answer in time$/);
+  const late = is("timeout", /^Cannot cordon on node "b": it did not respond in time$/);
   for (const options of [{}, { timeoutMs: 50 }]) {
     const before = begun;
     const refused = assert.rejects(client.cordon({}, options), late);
@@ -214,7 +214,7 @@ Deno.test("errors of a remote handler are rethrown by the call", async () => {
   thrown.push(new TypeError("secret"));
   await assert.rejects(
     client.cordon({}),
-    is("failed", /^Cannot answer: internal error, see the agent's log$/),
+    is("failed", /^Cannot handle the request: internal error, see the agent's log$/),
   );
 });
 

@@ -205,8 +205,9 @@ export class PeerClients implements AsyncDisposable {
   }
 }
 
-const MOVED = "it has left or moved";
-const NO_CALLS = "it runs the original Hypercore, which only starts and stops workloads for other nodes";
+const MOVED = "it has left the cluster or changed its address";
+const NO_CALLS =
+  "it runs the upstream Go version of Hypercore, which only starts and stops workloads for other nodes";
 const STOPPING = "this node is shutting down";
 
 function isSame(peer: PeerAddress, address: Omit<PeerAddress, "nodeId"> | undefined): boolean {

@@ -41,7 +41,7 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     return unreachable(node, connectionReason(failure), { cause: error });
   }
   if (failure.code === Code.DeadlineExceeded && !isTheirs) {
-    const message = `Cannot ${verb} on node "${node}": it did not answer in time`;
+    const message = `Cannot ${verb} on node "${node}": it did not respond in time`;
     return new RuntimeError("timeout", message, { cause: error });
   }
   const message = isTheirs ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
@@ -63,7 +63,7 @@ export function connectionReason(error: unknown): string {
   if (error instanceof ConnectError) {
     if (error.rawMessage === "HTTP 503") return "it is shutting down";
     if (isCutOff(error)) return "the connection was closed";
-    return error.code === Code.Canceled ? "it stopped the call" : error.rawMessage;
+    return error.code === Code.Canceled ? "it aborted the call" : error.rawMessage;
   }
   return error.message;
 }

@@ -111,7 +111,7 @@ export class Instances {
     if (!await this.isClone({ ...callerOf({ values: request.contextValues }), id })) {
       return await next(request);
     }
-    const message = "Cannot answer: another machine runs with the identity of the calling node";
+    const message = "Cannot handle the request: another machine runs with the identity of the calling node";
     throw new ConnectError(message, Code.Unavailable, { [CLONE_TRAILER]: "1" });
   };
 

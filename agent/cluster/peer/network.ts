@@ -186,7 +186,10 @@ export class PeerNetwork implements AsyncDisposable {
       return (await this.client(InstanceService, nodeId).challenge({}, { timeoutMs: CHALLENGE_MS }))
         .instanceId;
     } catch (error) {
-      this.#log.debug("a node does not answer a challenge", { nodeId, reason: reasonOf(error) });
+      this.#log.debug("a node does not respond to the check for cloned machines", {
+        nodeId,
+        reason: reasonOf(error),
+      });
       return undefined;
     }
   }

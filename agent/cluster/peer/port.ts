@@ -272,7 +272,7 @@ export class PeerPort implements AsyncDisposable {
       if (handshake.place.isEvicted) return;
       observe?.({ kind: "refused", reason: isRefusal ? error.refusal : "closed" });
       const reason = isRefusal ? error.refusal : reasonOf(error);
-      log.debug("a node's connection was refused", { from: socket.remoteAddress, reason });
+      log.debug("rejected a connection from a node", { from: socket.remoteAddress, reason });
     });
     if (proved === undefined) return;
     observe?.({ kind: "accepted", ms: performance.now() - handshake.startedMs });

@@ -119,7 +119,7 @@ Deno.test("unauthenticated calls reach no handler", async () => {
     await using a = await startPeer({ nodeId: "a", directory, clusterKeys });
     await assert.rejects(
       a.peers.client(PeerService, "b").cordon({}),
-      /^RuntimeError: Cannot reach node "b": it refused /,
+      /^RuntimeError: Cannot reach node "b": it rejected /,
     );
   }
   // Without ALPN, and with the hop port's protocol, which this port does not support.

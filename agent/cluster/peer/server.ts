@@ -216,7 +216,7 @@ export class PeerServer implements AsyncDisposable {
       .then((answer) => universalResponseToNodeResponse(answer, response))
       .catch((error) => {
         // Errors of handlers were converted before, so this one was caused by the caller.
-        this.#log.debug("a node's call ended early", {
+        this.#log.debug("a call from another node was interrupted", {
           node: connection.caller.nodeId,
           error: String(error),
         });

@@ -85,16 +85,20 @@ export function addSyncMetrics(registry: Registry, sync: RecordSync): void {
     () => sync.differing,
   );
   const { counters } = sync;
-  counter("hypercore_record_pulls_total", "Comparisons with other members", () => counters.pulls);
+  counter(
+    "hypercore_record_pulls_total",
+    "Comparisons of the records with those of other members",
+    () => counters.pulls,
+  );
   counter(
     "hypercore_record_pulls_failed_total",
-    "Failed comparisons with other members",
+    "Failed comparisons of the records with those of other members",
     () => counters.failed,
   );
-  counter("hypercore_records_taken_total", "Records taken from other members", () => counters.taken);
+  counter("hypercore_records_taken_total", "Records received from other members", () => counters.taken);
   counter(
     "hypercore_records_refused_total",
-    "Records of other members that were refused",
+    "Records from other members that were rejected",
     () => counters.refused,
   );
 }

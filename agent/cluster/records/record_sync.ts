@@ -115,7 +115,7 @@ export class RecordSync implements Disposable {
       if (record !== undefined) await this.#take([record]);
     } catch (error) {
       this.counters.refused++;
-      log.warn("cannot read a record from gossip", { reason: reasonOf(error) });
+      log.warn("cannot read a cluster record that arrived by gossip", { reason: reasonOf(error) });
     }
   }
 
@@ -187,7 +187,9 @@ export class RecordSync implements Disposable {
     const nextMs = this.#plan.nextMs(nowMs);
     if (nextMs === Infinity) return;
     this.#timer = setTimeout(() => {
-      this.tick().catch((error) => log.error("cannot compare records", { reason: reasonOf(error) }));
+      this.tick().catch((error) =>
+        log.error("cannot compare the cluster records with another member", { reason: reasonOf(error) })
+      );
       this.#arm();
     }, Math.max(0, nextMs - nowMs));
   }
@@ -201,7 +203,12 @@ export class RecordSync implements Disposable {
       digest = await this.fetch(nodeId, deadline.signal);
     } catch (error) {
       this.counters.failed++;
-      if (!signal.aborted) log.warn("cannot fetch records", { node: nodeId, reason: reasonOf(error) });
+      if (!signal.aborted) {
+        log.warn("cannot fetch cluster records from another member", {
+          node: nodeId,
+          reason: reasonOf(error),
+        });
+      }
     }
     this.#plan.done(nodeId, { digest, nowMs: steadyMs() });
     this.#arm();

@@ -188,7 +188,9 @@ export class RecordStore implements Records, AsyncDisposable {
     if (this.#isEvicting) return;
     this.#isEvicting = true;
     await this.#evictTombstones(quotaOf(key)).catch((error) => {
-      this.#options.log.error("cannot evict old tombstones", { reason: reasonOf(error) });
+      this.#options.log.error("cannot compact the tombstones of deleted cluster records", {
+        reason: reasonOf(error),
+      });
     });
     this.#isEvicting = false;
   }
@@ -214,7 +216,7 @@ export class RecordStore implements Records, AsyncDisposable {
   open(record: StoredRecord): Uint8Array {
     if (record.isSealed) return unseal(record as SignedRecord, this.#options.keys);
     if (record.value !== undefined) return record.value;
-    throw new RuntimeError("not-found", `Cannot open record "${record.key}": it was removed`);
+    throw new RuntimeError("not-found", `Cannot decrypt record "${record.key}": it was removed`);
   }
 
   read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined {
@@ -223,7 +225,7 @@ export class RecordStore implements Records, AsyncDisposable {
     } catch (error) {
       if (this.#unreadable.has(record)) return undefined;
       this.#unreadable.add(record);
-      this.#options.log.warn("ignoring a record that cannot be read", {
+      this.#options.log.warn("ignoring a cluster record that cannot be read", {
         key: record.key,
         reason: reasonOf(error),
       });
@@ -259,16 +261,16 @@ export class RecordStore implements Records, AsyncDisposable {
     const { keys, log } = this.#options;
     const refuse = (key: string, reason: string) => {
       result.refused++;
-      log.warn("refused a record of another member", { key: key.slice(0, 256), reason });
+      log.warn("rejected a cluster record from another member", { key: key.slice(0, 256), reason });
     };
     const valid = records.flatMap((received) => {
       try {
         const record = fromWire(received);
         const known = this.table.get(record.key);
         if (known !== undefined && compareRecords(record, known) <= 0) return [];
-        if (this.writers.isRevoked(received.writer)) throw new Error("its writer was revoked");
+        if (this.writers.isRevoked(received.writer)) throw new Error("the node that wrote it was revoked");
         if (!isVouched && !this.writers.mayWrite(received.writer)) {
-          throw new Error("its writer is not a member");
+          throw new Error("the node that wrote it is not a member");
         }
         checkSignature(record, this.#options.verify);
         Eviction.in(record); // Refuses an invalid one before it is part of a batch.
@@ -310,7 +312,7 @@ export class RecordStore implements Records, AsyncDisposable {
     if (left.length === 0) return;
     await this.#submit((batch) => {
       for (const record of left) {
-        if (batch.get(record.key) === record) batch.demote(record, "its writer was revoked");
+        if (batch.get(record.key) === record) batch.demote(record, "the node that wrote it was revoked");
       }
     });
     this.onDropped();
@@ -323,7 +325,9 @@ export class RecordStore implements Records, AsyncDisposable {
     const entry = { kind: "progress", hasSynced: true, counter: table.counter } as const;
     table.apply(entry);
     this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
-      this.#options.log.error("cannot store that the records were in sync", { reason: reasonOf(error) });
+      this.#options.log.error("cannot save to disk that this node has synced the cluster records", {
+        reason: reasonOf(error),
+      });
     });
   }
 
@@ -334,7 +338,10 @@ export class RecordStore implements Records, AsyncDisposable {
       try {
         return reseal(record, keys);
       } catch (error) {
-        log.error("cannot encrypt a record with the new key", { key: record.key, reason: reasonOf(error) });
+        log.error("cannot encrypt a cluster record with the new key", {
+          key: record.key,
+          reason: reasonOf(error),
+        });
         return record;
       }
     };
@@ -462,7 +469,9 @@ export class RecordStore implements Records, AsyncDisposable {
     try {
       await this.#rewrite();
     } catch (error) {
-      this.#options.log.error("cannot rewrite the file with the records", { reason: reasonOf(error) });
+      this.#options.log.error("cannot rewrite the file that stores the cluster records", {
+        reason: reasonOf(error),
+      });
     }
   }
 
@@ -530,7 +539,7 @@ export class RecordListeners {
     try {
       listener();
     } catch (error) {
-      this.log.error("a listener of records failed", { key, reason: reasonOf(error) });
+      this.log.error("cannot apply a change of the cluster records", { key, reason: reasonOf(error) });
     }
   }
 }
@@ -570,7 +579,7 @@ export async function loadTable(
   }
   if (invalid > 0 || (tornBytes > 0 && entries.length === 0)) {
     log.error(
-      "the file with the records is damaged; keeping a copy, and fetching what is missing from others",
+      "the file that stores the cluster records is damaged; keeping a copy, and fetching the missing records from other members",
       { damaged: invalid, readable: entries.length },
     );
     await disk.setAside();

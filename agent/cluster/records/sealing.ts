@@ -133,7 +133,7 @@ function decrypt(
     const reason = value === undefined
       ? "it was removed"
       : "this node does not have the key that decrypts it";
-    throw new RuntimeError("unavailable", `Cannot open record "${key}": ${reason}`);
+    throw new RuntimeError("unavailable", `Cannot decrypt record "${key}": ${reason}`);
   }
   let content: Uint8Array;
   try {
@@ -142,7 +142,7 @@ function decrypt(
       throw new Error("its value does not match its signature");
     }
   } catch (cause) {
-    throw new RuntimeError("failed", `Cannot open record "${key}": ${reasonOf(cause)}`, { cause });
+    throw new RuntimeError("failed", `Cannot decrypt record "${key}": ${reasonOf(cause)}`, { cause });
   }
   return content;
 }

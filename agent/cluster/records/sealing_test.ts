@@ -43,7 +43,7 @@ Deno.test("a sealed value opens only with its key, for its record and version", 
   ) {
     assert.throws(
       () => unseal({ ...record, ...changed }, keys),
-      /^RuntimeError: Cannot open record "secret\/[ab]": /,
+      /^RuntimeError: Cannot decrypt record "secret\/[ab]": /,
     );
   }
 });

@@ -24,7 +24,10 @@ export async function takeOver(
       if (record.value !== undefined) records.open(record);
       return true;
     } catch (error) {
-      log.error("cannot keep a record of a former member", { key: record.key, reason: reasonOf(error) });
+      log.error("cannot keep a cluster record that a former member wrote, because it cannot be decrypted", {
+        key: record.key,
+        reason: reasonOf(error),
+      });
       return false;
     }
   };

@@ -79,7 +79,10 @@ export class RegistryLogins {
   async remove(text: string): Promise<string> {
     const registry = parseRegistry(text);
     if (this.#records.get(registryKey(registry)) === undefined) {
-      throw new RuntimeError("not-found", `Cannot log out of registry "${registry}": nobody is logged in`);
+      throw new RuntimeError(
+        "not-found",
+        `Cannot log out of registry "${registry}": the cluster has no credentials for it`,
+      );
     }
     await this.#records.remove(registryKey(registry));
     return registry;

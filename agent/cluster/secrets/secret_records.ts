@@ -53,7 +53,7 @@ export class SecretRecords {
   /** Removes a secret. Throws `not-found` if it does not exist. */
   async remove(name: string): Promise<void> {
     if (!isSecretName(name) || this.#records.get(secretKey(name)) === undefined) {
-      throw new RuntimeError("not-found", `Cannot remove secret "${printable(name)}": there is none`);
+      throw new RuntimeError("not-found", `Cannot remove secret "${printable(name)}": it does not exist`);
     }
     await this.#records.remove(secretKey(name));
   }

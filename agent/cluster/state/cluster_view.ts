@@ -217,7 +217,7 @@ function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
   const { sourceRequest, reason } = workload;
   if (workload.mirrored && failoverOf(workload).failsOver) {
     const reason =
-      `node "${nodeName}" does not answer, but may still run it; "hypercore events" says whether a mirror takes over`;
+      `node "${nodeName}" does not respond, but may still be running it; "hypercore events" shows whether it fails over`;
     return create(WorkloadStateSchema, { ...workload, status: UNREACHABLE, reason });
   }
   const isWaiting = sourceRequest !== undefined &&

@@ -62,7 +62,7 @@ export class DurableState {
     } catch (error) {
       if (!isDiskFull(error)) throw error;
       await overwriteFile(path, `${next}\n`).catch(() => {
-        this.#log.warn("cannot store the incarnation: the disk is full", { path });
+        this.#log.warn("cannot store the count of this agent's starts: the disk is full", { path });
       });
     }
     return BigInt(next);
@@ -78,7 +78,9 @@ export class DurableState {
     if (this.#hadPeers) return;
     this.#hadPeers = true;
     writeWhole(`${this.#dir}/${PEERS_FILE}`, "\n").catch((error) => {
-      this.#log.error("cannot store that there are other members", { error: String(error) });
+      this.#log.error("cannot save to disk that this node belongs to a cluster with other members", {
+        error: String(error),
+      });
     });
   }
 
@@ -121,7 +123,10 @@ export class DurableState {
       return text;
     } catch (error) {
       await Deno.rename(path, `${path}.damaged`);
-      this.#log.error("the tombstones are damaged and were set aside", { path, error: String(error) });
+      this.#log.error("the list of stopped workloads is damaged, and was set aside", {
+        path,
+        error: String(error),
+      });
     }
   }
 
@@ -140,7 +145,7 @@ export class DurableState {
         this.#retry = undefined;
       } catch (error) {
         if (this.#retry === undefined) {
-          this.#log.error("cannot store the tombstones", { error: String(error) });
+          this.#log.error("cannot store the list of stopped workloads", { error: String(error) });
         }
         this.#retry = setTimeout(() => this.saveTombstones(read), RETRY_MS);
       }

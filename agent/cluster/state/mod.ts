@@ -113,7 +113,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   stack.defer(() => left.abort());
   stack.defer(async () => {
     await Promise.all([requestRecords.leave(), durable.saveLeftBehind(core.leftBehind)]).catch((error) => {
-      log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
+      log.warn("cannot save to disk that this node is leaving the cluster", { reason: reasonOf(error) });
     });
     if (membership.serf.aliveCount > 1) await membership.leave();
   });
@@ -284,7 +284,7 @@ export function addClusterMetrics(
   );
   counter(
     "hypercore_copies_ended_total",
-    "Local instances ended because another instance won or the workload was stopped",
+    "Containers on this node that were stopped because their workload runs on another node or was stopped",
     () => core.counters.instancesEnded,
   );
   gauge("hypercore_event_readers", "Readers of cluster events", () => events.readers);

@@ -252,7 +252,10 @@ export class RequestRecords implements StoredRequests {
       record = fromBinary(RequestRecordSchema, this.#options.records.open(stored));
     } catch (error) {
       if (!this.#unreadable.has(stored)) {
-        this.#options.log.warn("cannot read a stored request", { key: stored.key, reason: reasonOf(error) });
+        this.#options.log.warn("cannot read the stored configuration of a workload", {
+          key: stored.key,
+          reason: reasonOf(error),
+        });
       }
       this.#unreadable.add(stored);
       return undefined;

@@ -52,10 +52,10 @@ export class RouteProtections {
     if (names.length === 0) return [];
     const more = names.length > MAX_NAMED ? ` and ${names.length - MAX_NAMED} more` : "";
     return [
-      `the changed protections of the routes have not reached ${
+      `the changed passwords and allow lists of the routes have not reached ${
         names.slice(0, MAX_NAMED).join(", ")
       }${more}. Until they do, ` +
-      `an old replica that still runs there can be reached under the old ones; see "hypercore node list"`,
+      `an old replica that still runs there can be reached under the old rules; see "hypercore node list"`,
     ];
   }
 

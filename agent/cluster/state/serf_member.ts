@@ -285,7 +285,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       this.#serf.respond(query, payload);
     } catch (error) {
-      this.#options.log.debug("cannot answer a query", {
+      this.#options.log.debug("cannot respond to a gossip query", {
         query: query.name,
         reason: reasonOf(error),
       });

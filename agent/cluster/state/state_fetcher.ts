@@ -87,7 +87,7 @@ export class StateFetcher {
     }
     if (isWitness) this.#awaited.add(effect.nodeId);
     const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch((error) => {
-      log.debug("a node that was asked to confirm a failure does not answer", {
+      log.debug("a node that was asked to confirm another node's failure does not respond", {
         node: effect.nodeId,
         reason: reasonOf(error),
       });

@@ -168,7 +168,7 @@ export class Subnets {
       }
       const claim = records.choose(this.#ownRequest());
       await own.add(claim);
-      log.info("this node has a further subnet", { subnet: claim.cidr });
+      log.info("this node has claimed an additional subnet for its workloads", { subnet: claim.cidr });
       await records.put(nodeId, own.stored).catch((error) => {
         log.warn("cannot publish this node's subnet", { reason: reasonOf(error) });
         this.#reviewSoon();
@@ -272,7 +272,7 @@ export class Subnets {
       ...this.clashes.map(({ text, remedy }) => `${text}; ${remedy}`),
     ]);
     for (const problem of problems.difference(this.#problems)) {
-      log.error("the addresses of workloads clash with others", { problem });
+      log.error("the addresses of workloads conflict with other networks", { problem });
       this.#note(cluster, problem);
     }
     this.#problems = problems;

@@ -99,7 +99,9 @@ export class Accounts {
     if (lock.kind === "held") {
       using scope = new AbortScope([signal], { timeoutMs: OTHER_NODE_MS });
       await certificateRecords.accountKnown(this.id, scope.signal).catch((cause) => {
-        throw new Error(`${lock.holder} has not created the account with the authority yet`, { cause });
+        throw new Error(`${lock.holder} has not created the account with the certificate authority yet`, {
+          cause,
+        });
       });
       return this.#known()!;
     }

@@ -139,10 +139,13 @@ export class CertificateOrder {
       // replaced that certificate but its result was lost.
       const isRejected = error instanceof AcmeError && !UNRELATED.has(error.type);
       if (replaces === undefined || !isRejected) throw error;
-      log.info("the authority rejects the order as a renewal; ordering a new certificate", {
-        name,
-        reason: error.message,
-      });
+      log.info(
+        "the certificate authority does not accept the order as a renewal; ordering a new certificate",
+        {
+          name,
+          reason: error.message,
+        },
+      );
       return (await client.newOrder(this.#account, { name })).url;
     }
   }
@@ -178,7 +181,7 @@ export class CertificateOrder {
     // Does not use `signal`, so that the DNS record is removed even if the order has timed out.
     stack.defer(async () => {
       await changeDns("cleanup", change).catch((error) => {
-        log.warn("cannot remove the DNS record of a challenge", {
+        log.warn("cannot remove the DNS record of an ACME challenge", {
           name: this.#name,
           reason: reasonOf(error),
         });
@@ -260,5 +263,5 @@ export async function changeDns(
   if (code === 0) return;
   // Programs repeat the URL of a proxy that they cannot reach.
   const output = `${stderr}${stdout}`.replace(/:\/\/[^/@\s]*@/g, "://").trim().slice(-MAX_REASON_LENGTH);
-  throw new AcmeError(`${program} ${action} ended with exit code ${code}: ${output}`, { type: "dnsCommand" });
+  throw new AcmeError(`${program} ${action} exited with code ${code}: ${output}`, { type: "dnsCommand" });
 }

@@ -242,7 +242,7 @@ export class CertificateOrders implements Disposable {
   #forget(domain: string, { requestedMs }: StoredOrder): void {
     const { certificateRecords, log } = this.#options;
     certificateRecords.removeOrder(domain, requestedMs).catch((error) =>
-      log.warn("cannot remove an obsolete order", { domain, reason: reasonOf(error) })
+      log.warn("cannot remove an obsolete certificate order", { domain, reason: reasonOf(error) })
     );
   }
 
@@ -281,7 +281,7 @@ export class CertificateOrders implements Disposable {
       });
       return 0;
     } catch (error) {
-      log.error("cannot store the failure of an order", { domain, reason: reasonOf(error) });
+      log.error("cannot store that a certificate order has failed", { domain, reason: reasonOf(error) });
       return UNSTORED_MS;
     } finally {
       await lock.release();

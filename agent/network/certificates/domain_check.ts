@@ -65,7 +65,7 @@ export async function checkDomain(name: string, options: DomainCheckOptions): Pr
   const addresses = [...ipv4, ...ipv6].slice(0, MAX_ADDRESSES);
   const leadsHere = await Promise.all(addresses.map((address) => answers(name, { ...options, address })));
   const wrong = addresses.filter((_, i) => leadsHere[i] === false);
-  if (wrong.length === 0 && mustAnswer && !leadsHere.includes(true)) return `${name} does not answer`;
+  if (wrong.length === 0 && mustAnswer && !leadsHere.includes(true)) return `${name} does not respond`;
   if (wrong.length === 0) return undefined;
   const type = wrong.every((address) => address.includes(":")) ? "AAAA" : "A";
   return `${name} points to ${wrong.join(" and ")}, which is not this cluster: remove the ${type} record, ` +

@@ -236,7 +236,7 @@ export class Certificates implements Feature {
   /** Returns why no certificate is ordered, with the way out. */
   #withoutAuthority(): string {
     return this.#options.settings.isSuspended("acme")
-      ? 'the setting acme is suspended; see "hypercore node review"'
+      ? 'the setting acme is quarantined, because a revoked node changed it last; see "hypercore node review"'
       : 'no certificate authority is set; "hypercore settings set acme letsencrypt" sets one, and accepts its terms';
   }
 
@@ -260,7 +260,7 @@ export class Certificates implements Feature {
     const action = "Cannot replace the key of the account";
     if (this.#orders === undefined) {
       const reason = this.#hasAuthority()
-        ? "this agent has no certificate authority; run it on one with --acme"
+        ? "this agent has no certificate authority; run this command on a node whose agent has --acme"
         : this.#withoutAuthority();
       throw new RuntimeError("precondition", `${action}: ${reason}`);
     }

@@ -115,7 +115,7 @@ export class ProxyCertificates {
       for (const [token, response] of Object.entries(order.challenges)) challenges.set(token, response);
     }
     for (const { hostPort, reason } of await proxy.setChallenges(challenges)) {
-      log.error("cannot answer the challenges of the certificate authority", { hostPort, reason });
+      log.error("cannot respond to the challenges of the certificate authority", { hostPort, reason });
     }
   }
 }

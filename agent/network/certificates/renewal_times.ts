@@ -64,7 +64,10 @@ export class RenewalTimes {
       const delayMs = Math.min(MAX_ASK_MS, Math.max(MIN_ASK_MS, retryAfterMs));
       this.#windows.set(certificate, { askMs: nowMs() + delayMs, window });
     } catch (error) {
-      log.debug("cannot fetch renewal information", { domain: certificate.name, reason: reasonOf(error) });
+      log.debug("cannot ask the certificate authority when to renew a certificate", {
+        domain: certificate.name,
+        reason: reasonOf(error),
+      });
     }
   }
 }

@@ -39,7 +39,11 @@ export async function replicate(
         return true;
       } catch (error) {
         signal.throwIfAborted();
-        log.debug("a member does not confirm a record", { key, node: id, reason: reasonOf(error) });
+        log.debug("a member has not confirmed that it stores a certificate's record", {
+          key,
+          node: id,
+          reason: reasonOf(error),
+        });
         return false;
       }
     }, signal)

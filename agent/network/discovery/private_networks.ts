@@ -155,7 +155,7 @@ export class PrivateNetworks implements AsyncDisposable {
   #setNames(change: Partial<NameTable>): Promise<void> {
     const { proxy, log } = this.#options;
     return proxy.setNames(change).catch((error) =>
-      log.error("cannot update the names of workloads", { error: reasonOf(error) })
+      log.error("cannot update the DNS names of workloads", { error: reasonOf(error) })
     );
   }
 
@@ -187,7 +187,9 @@ export class PrivateNetworks implements AsyncDisposable {
     const rules = directory.rules();
     const waits = this.#waits.next(directory.state, { deadNodes: this.#deadNodes, nowMs: performance.now() });
     await networks.setPrivateNetworks({ ...rules, waits }).catch((error) =>
-      log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
+      log.warn("cannot update the firewall rules of private networks, retrying at the next periodic check", {
+        error: reasonOf(error),
+      })
     );
     this.#directory = directory;
     this.#isReady = true;

@@ -60,9 +60,9 @@ export async function runEntryCommand(
     );
     if (code === 0) return undefined;
     if (performance.now() - startedMs >= timeoutMs) {
-      return `its call "${args[0]}" has not ended within ${timeoutMs / 1_000} s`;
+      return `its call "${args[0]}" has not finished within ${timeoutMs / 1_000} s`;
     }
-    const failure = `its call "${args[0]}" ended with exit code ${code}`;
+    const failure = `its call "${args[0]}" exited with code ${code}`;
     // Programs repeat the URL of a proxy that they cannot reach.
     const output = `${stderr} ${stdout}`.replace(/:\/\/[^/@\s]*@/g, "://").replace(/\s+/g, " ").trim();
     return output === "" ? failure : `${failure}: ${output.slice(failure.length + 2 - MAX_PROBLEM_LENGTH)}`;

@@ -17,12 +17,12 @@ Deno.test("a program that is missing, fails or hangs has a reason", async () => 
   assert.equal(await run('test "$1" = check'), undefined);
   assert.equal(
     await run("echo http://ann:secret@proxy >&2; exit 3"),
-    'its call "check" ended with exit code 3: http://proxy',
+    'its call "check" exited with code 3: http://proxy',
   );
   // The child keeps the output open, so this returns only if that is ended too.
   assert.equal(
     await run("sleep 9999 & wait", { timeoutMs: 100 }),
-    'its call "check" has not ended within 0.1 s',
+    'its call "check" has not finished within 0.1 s',
   );
   assert.equal(await run("sleep 9999 &"), undefined);
 

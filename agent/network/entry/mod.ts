@@ -140,7 +140,11 @@ export class Entry implements Feature {
     while (!this.#signal.aborted) {
       await this.#tick();
       if (!held.some(([subject, { standing }]) => isHandingOver(standing, this.#ballot(subject)))) return;
-      if (performance.now() >= endMs) return this.#options.log.warn("no node has taken over the way in yet");
+      if (performance.now() >= endMs) {
+        return this.#options.log.warn(
+          "no other node has taken over the ingress (floating address or entry command) yet",
+        );
+      }
       await sleep(HAND_OVER_POLL_MS);
     }
   }
@@ -279,11 +283,14 @@ export class Entry implements Feature {
   #report(subject: string, { before, now }: { before: Standing; now: Standing }): void {
     const { config: { nodeName }, cluster: { events }, log } = this.#options;
     if (now.problem !== undefined && now.problem !== before.problem) {
-      log.warn("the way in has a problem", { subject, reason: now.problem });
+      log.warn("the ingress (floating address or entry command) has a problem", {
+        subject,
+        reason: now.problem,
+      });
     }
     const { router, unreached } = now;
     if (router !== before.router || unreached?.join() !== before.unreached?.join()) {
-      log.info("the reach of the way in has changed", { subject, router, unreached: unreached?.join() });
+      log.info("ingress connectivity changed", { subject, router, unreached: unreached?.join() });
     }
     if ((now.term === undefined) === (before.term === undefined)) return;
     const what = subject === COMMAND ? "runs the entry command" : `holds the floating address ${subject}`;

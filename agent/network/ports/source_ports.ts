@@ -60,7 +60,7 @@ export class SourcePorts {
       if (hosts.length > 0) narrowed.push({ ...relay, hosts });
       const unserved = blocked.taken.filter((address) => !isIPv4(address) || isLoopback(address));
       if (unserved.length === 0) continue;
-      const reason = `an outgoing connection has it on ${unserved.join(" and ")}`;
+      const reason = `an outgoing connection is using it on ${unserved.join(" and ")}`;
       failures.push({ hostPort, protocol, reason, isPartial: hosts.length > 0 });
     }
     return { relays: narrowed, failures };

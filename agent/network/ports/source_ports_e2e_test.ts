@@ -31,7 +31,7 @@ Deno.test("a port that an outgoing connection has as its source is published", a
   await assert.rejects(ports.check([{ ...served[0], hasProxyProtocol: true }]), /the port is taken/);
   await ports.check(served);
   await ports.apply({ served: [], publishers: [], httpPorts: new Set(), workloads: [] });
-  const reason = "an outgoing connection has it on 127.0.0.1";
+  const reason = "an outgoing connection is using it on 127.0.0.1";
   for (const _ of ["first", "again"]) {
     assert.deepEqual(await apply(), [{ hostPort, protocol: "tcp", reason, isPartial: true }]);
   }

@@ -269,9 +269,9 @@ export class NodeTunnel implements Feature {
   async #reset(subnet: string): Promise<void> {
     const { networks, log } = this.#options;
     if (this.#stack.disposed) return;
-    log.info("ending the connections with a node that is gone", { subnet });
+    log.info("closing the connections with a node that is gone", { subnet });
     await networks.resetConnections(subnet).catch((error) => {
-      log.warn("cannot end the connections with a node", { subnet, reason: reasonOf(error) });
+      log.warn("cannot close the connections with a node that is gone", { subnet, reason: reasonOf(error) });
     });
   }
 }

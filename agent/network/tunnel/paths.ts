@@ -119,7 +119,7 @@ export class Paths {
     const { tunnel, nowMs, log } = this.#options;
     if (path === undefined || tunnel.mtu === undefined) return;
     await (path.probing ??= this.#measure(path, tunnel.mtu).catch((error) => {
-      log.debug("cannot probe a node", { node: id, reason: reasonOf(error) });
+      log.debug("cannot test the tunnel to a node", { node: id, reason: reasonOf(error) });
     }).then(() => {
       path.probing = undefined;
       if (this.#paths.get(id) !== path || this.#options.signal.aborted) return;

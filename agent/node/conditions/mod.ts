@@ -76,7 +76,9 @@ export class NodeConditions implements Feature {
           outdatedVolumes: storage.outdatedVolumes(),
         });
       } catch (error) {
-        this.#node.log.warn("cannot review this node's conditions", { reason: reasonOf(error) });
+        this.#node.log.warn("cannot check this node's disk, runtime, proxy and network", {
+          reason: reasonOf(error),
+        });
       }
     }
   }
@@ -92,7 +94,9 @@ export class NodeConditions implements Feature {
     };
     if (isDeepStrictEqual(results, before)) return;
     // TCP may wait for minutes before it repeats what the link has dropped.
-    if (core.hasBadLink && !results.failed.includes("network")) network.reconnect("this node's link was bad");
+    if (core.hasBadLink && !results.failed.includes("network")) {
+      network.reconnect("this node's network connection was dropping large packets");
+    }
     driver.input((nowMs) => core.probed(nowMs, results));
     if (!isDeepStrictEqual(results.failed, before.failed)) this.#report(results.failed);
   }

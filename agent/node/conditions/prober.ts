@@ -56,7 +56,7 @@ export class Prober {
   get failure(): string | undefined {
     const { totalMs = 0, weightedMs = 0, error } = this.#wait ?? {};
     if (error !== undefined) return totalMs >= FAILURE_MS ? error : undefined;
-    return weightedMs >= FAILURE_MS ? "it does not answer" : undefined;
+    return weightedMs >= FAILURE_MS ? "it does not respond" : undefined;
   }
 
   /** Counts the time, and begins an attempt if one is due. Does not wait for it. */

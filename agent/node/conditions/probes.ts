@@ -71,7 +71,7 @@ export function networkProbe(peers: () => HostPort[], signal: AbortSignal, echo 
       if (await anyEchoes(addresses.slice(0, 1), FULL_SIZES, PROMPT_MS)) return;
       const large = anyEchoes(addresses, FULL_SIZES);
       if (await anyEchoes(addresses, SMALL_SIZES, PROMPT_MS) && !await large) {
-        throw new Error("other nodes answer small messages, but no full-sized ones");
+        throw new Error("other nodes respond to small packets, but not to full-sized ones");
       }
     },
   };

@@ -14,7 +14,7 @@ function probe(durationMs: (sizes: readonly number[]) => number): Promise<unknow
 }
 
 Deno.test("a link that drops large packets is bad, but a congested one is not", async () => {
-  await assert.rejects(probe((sizes) => sizes === FULL_SIZES ? Infinity : 1), /no full-sized ones/);
+  await assert.rejects(probe((sizes) => sizes === FULL_SIZES ? Infinity : 1), /not to full-sized ones/);
   // The handshake and each message take a round trip.
   for (let rttMs = 100; rttMs < 10_000; rttMs += 100) await probe(({ length }) => (1 + length) * rttMs);
 });

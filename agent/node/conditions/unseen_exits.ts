@@ -3,7 +3,7 @@ import { StallSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.
 import type { UnservedWorkloadsOptions } from "./unserved_workloads.ts";
 
 const UNSEEN_EXIT = create(StallSchema, {
-  reason: "its process has ended, and the container runtime of its node does not answer",
+  reason: "its process has exited, and the container runtime of its node does not respond",
 });
 
 /**

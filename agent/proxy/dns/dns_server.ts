@@ -113,7 +113,9 @@ export class DnsServer implements AsyncDisposable {
       }
       this.#tcp = Deno.listen({ hostname, port, reusePort: true });
       this.#loops.push(accept(this.#tcp, (connection) => void this.#serve(connection)).ended);
-      if (this.#problem !== "") log.info("the name server of workloads runs now", { address: hostname });
+      if (this.#problem !== "") {
+        log.info("the name server for workloads is running now", { address: hostname });
+      }
     } catch (error) {
       const reason = reasonOf(error);
       if (reason !== this.#problem) {
@@ -121,7 +123,10 @@ export class DnsServer implements AsyncDisposable {
         if (this.#udp === undefined) {
           log.error("names of workloads do not resolve: the name server's port cannot be opened", fields);
         } else {
-          log.warn("the name server of workloads answers only by UDP: its TCP port cannot be opened", fields);
+          log.warn(
+            "the name server for workloads responds only over UDP: its TCP port cannot be opened",
+            fields,
+          );
         }
       }
       this.#problem = reason;
@@ -158,7 +163,9 @@ export class DnsServer implements AsyncDisposable {
     try {
       setOptionsOnListeners(this.#options, UDP_OPTIONS, "udp");
     } catch (error) {
-      this.#options.log.debug("the name server's socket lacks an option", { reason: reasonOf(error) });
+      this.#options.log.debug("cannot set an option of the name server's socket", {
+        reason: reasonOf(error),
+      });
     }
   }
 

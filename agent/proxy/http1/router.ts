@@ -182,7 +182,9 @@ export class Http1Router {
     const route = this.context.routes.lookupLocal(hostPort, id);
     if (!route) throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
     if (route.protections !== undefined && route.protections !== protections) {
-      throw new HttpError(421, "the workload has other protections", { hop: "protected" });
+      throw new HttpError(421, "the nodes disagree about the password or allow list of this route", {
+        hop: "protected",
+      });
     }
     this.context.counters.hopsReceived++;
     return isTunnel ? { ...route, isTunnel } : route;

@@ -151,7 +151,7 @@ export class Http2Passthrough implements Connection, Watched {
     }
     if (this.#isClosed) return;
     this.#isWorkloadLost = this.#isDraining = true;
-    this.#core.fail(new HttpError(502, "the workload closed the connection before it answered", { cause }));
+    this.#core.fail(new HttpError(502, "the workload closed the connection before it responded", { cause }));
     await this.#reply();
     this.#touch();
   }

@@ -90,7 +90,7 @@ Deno.test("a failed gRPC call gets a status and a reason that clients show", asy
       ["old", "12", /--ports HOST:CONTAINER\/h2c/],
       ["nobody", "12", /no workload answers to "nobody"/],
       ["dead", "14", /the workload does not accept connections/],
-      ["rude", "14", /closed the connection before it answered/],
+      ["rude", "14", /closed the connection before it responded/],
     ] as const
   ) {
     await withSession(port, async (session) => {
@@ -107,7 +107,7 @@ Deno.test("a failed gRPC call gets a status and a reason that clients show", asy
     });
   }
   const answer = await exchangeRaw(port, "GET / HTTP/1.1\r\nHost: rude\r\nConnection: close\r\n\r\n");
-  assert.match(answer, /^HTTP\/1.1 502 [^]*does not answer HTTP\/1.1/);
+  assert.match(answer, /^HTTP\/1.1 502 [^]*does not respond to HTTP\/1.1/);
 });
 
 Deno.test("a relayed connection is idle only without open streams", async () => {

@@ -184,7 +184,7 @@ export class Http2Stream implements Watched {
   ): Promise<Response> {
     const { source } = exchange.connection!;
     const { status } = this.#response;
-    if (status > 599) throw new HttpError(502, `the workload answered with status ${status}`);
+    if (status > 599) throw new HttpError(502, `the workload responded with status ${status}`);
     const headers = responseHeaders(this.#response, source.buffer, responseEdits);
     const cookie = newCookie(exchange.route, this.request.headers.get("cookie") ?? "");
     if (cookie) headers.append("set-cookie", cookie);

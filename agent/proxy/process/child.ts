@@ -93,9 +93,9 @@ export class ProxyChild {
     if (program !== undefined) this.#spawn(program);
     const { promise: failed, reject } = Promise.withResolvers<never>();
     const timeout = { timeoutMs, starvedMs: this.starvedMs };
-    stack.defer(setReplyTimeout(() => reject(new Error("it does not answer")), timeout));
+    stack.defer(setReplyTimeout(() => reject(new Error("it does not respond")), timeout));
     const check = () => {
-      if (this.#parent?.hasEnded ?? this.pid === undefined) reject(new Error("it has ended"));
+      if (this.#parent?.hasEnded ?? this.pid === undefined) reject(new Error("it has exited"));
     };
     stack.adopt(setInterval(check, 10 * POLL_MS), clearInterval);
     return await Promise.race([listener.accept(), failed]);

@@ -219,7 +219,7 @@ export class ProxyClient implements Proxy {
     try {
       return await process.call("hasWork") !== false;
     } catch (error) {
-      this.options.log.warn("the proxy does not answer, leaving it to the next agent", {
+      this.options.log.warn("the proxy does not respond; the agent will replace it at its next start", {
         reason: reasonOf(error),
       });
       return true;

@@ -121,9 +121,9 @@ export class ProxyHost {
 
   #check(): void {
     void this.#calls?.isDone().then((isDone) => isDone && this.end("it was replaced"));
-    if (this.options.isAbandoned()) this.end("its folder is gone");
+    if (this.options.isAbandoned()) this.end("its directory was deleted");
     if (!this.#isAlone && performance.now() - this.#heardMs >= MAX_UNATTENDED_MS) {
-      this.end(`its agent was away for ${MAX_UNATTENDED_MS / 60_000} minutes`);
+      this.end(`its agent was down for ${MAX_UNATTENDED_MS / 60_000} minutes`);
     }
   }
 

@@ -52,7 +52,7 @@ for (const fault of ["has ended", "hangs", "fails during each start"]) {
     if (fault.startsWith("fails")) await (await attach()).call("ping", undefined);
     assert.equal(state.reason, "");
     await time.tick(10_000);
-    assert.equal(state.reason, "its agent was away for 10 minutes");
+    assert.equal(state.reason, "its agent was down for 10 minutes");
   });
 }
 
@@ -74,7 +74,7 @@ Deno.test("on a single node, a proxy serves without its agent until its folder i
   assert.equal(state.reason, "");
   state.isAbandoned = true;
   await time.tick(5_000);
-  assert.equal(state.reason, "its folder is gone");
+  assert.equal(state.reason, "its directory was deleted");
 });
 
 Deno.test("a proxy with nothing to serve ends when its agent crashes", async () => {

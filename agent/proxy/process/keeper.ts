@@ -78,7 +78,7 @@ export class ProxyKeeper {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {
       if (child.pid === undefined) {
-        log.info("the last proxy has ended", { output: child.lastWords });
+        log.info("the previous proxy process has exited", { output: child.lastWords });
         await child.stop();
         continue;
       }
@@ -86,14 +86,14 @@ export class ProxyKeeper {
         const how = { timeoutMs: this.#hangMs };
         if (this.current === undefined && child.kind === this.#kind) {
           this.current = await this.#attach(child, how);
-          log.info("adopted the running proxy", { pid: child.pid });
+          log.info("reconnected to the running proxy", { pid: child.pid });
         } else {
           const agent = { ...this.options.agent, ports() {} };
           await this.predecessors.add(await this.#attach(child, how, agent));
         }
         this.hasFoundProcess = true;
       } catch (error) {
-        log.warn("cannot adopt the running proxy, starting another", { reason: reasonOf(error) });
+        log.warn("cannot reconnect to the running proxy, starting another", { reason: reasonOf(error) });
         await child.stop(0);
       }
     }

@@ -63,7 +63,10 @@ export class Predecessors {
   async retire(): Promise<void> {
     for (const { child } of this.#processes) child.forgetKind();
     // They end by themselves, unless an attacker controls them.
-    this.#deadline = setTimeout(() => this.#endAll("its time is up"), MAX_RETIRED_MS);
+    this.#deadline = setTimeout(
+      () => this.#endAll("the time for its open connections has run out"),
+      MAX_RETIRED_MS,
+    );
     await this.call("retire");
     this.ports = [];
     this.#areRetired = true;
@@ -77,7 +80,7 @@ export class Predecessors {
   /** Leaves them to the next agent, or ends them if none follows. */
   async close({ isFinal }: { isFinal: boolean }): Promise<void> {
     clearTimeout(this.#deadline);
-    if (isFinal) this.#endAll("no agent follows");
+    if (isFinal) this.#endAll("the agent has stopped for good");
     for (const { link } of this.#processes) link.close("the agent has stopped");
     this.#processes.clear();
     await Promise.all(this.#ending);
@@ -91,8 +94,8 @@ export class Predecessors {
     if (!this.#processes.delete(process)) return;
     this.#ending.push(
       process.child.stop(isGraceful ? undefined : 0).then(
-        () => this.log.info("a replaced proxy has ended", { reason }),
-        (error) => this.log.warn("cannot end a replaced proxy", { reason: reasonOf(error) }),
+        () => this.log.info("a replaced proxy process has exited", { reason }),
+        (error) => this.log.warn("cannot stop a replaced proxy process", { reason: reasonOf(error) }),
       ),
     );
   }

@@ -223,7 +223,7 @@ export class Relays {
     relay.use(this.#isLocal(target) ? workloads.of(address) : undefined);
     const attempt = relay.connecting = new AbortController();
     const timer = setTimeout(
-      () => attempt.abort(new Deno.errors.TimedOut("no answer in time")),
+      () => attempt.abort(new Deno.errors.TimedOut("no response in time")),
       canSleep ? limits.wakeTimeoutMs : limits.connectTimeoutMs,
     );
     try {

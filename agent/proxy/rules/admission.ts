@@ -39,7 +39,7 @@ export interface Admission {
 }
 
 const UNKNOWN_CLIENT =
-  "the address of a forwarded request cannot be checked: the cluster's setting trusted-proxy is suspended, or has not reached this node yet";
+  "the address of a forwarded request cannot be checked: the cluster's setting trusted-proxy is quarantined, or has not reached this node yet";
 
 type Context = Pick<WorkerContext, "routes" | "passwords">;
 
@@ -120,7 +120,7 @@ function checkAddresses(clients: RuledRequest["clients"], guards: RuleMatch<Targ
       if (missing === "") continue;
       throw new HttpError(
         403,
-        `${refusal}, because workloads share it; the route would have to allow ${missing} too`,
+        `${refusal}, because several workloads share that address; the route would have to allow ${missing} too`,
       );
     }
   }

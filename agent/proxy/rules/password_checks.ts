@@ -64,7 +64,7 @@ export class PasswordChecks {
 
   async #inTurn(holder: Holder, verify: () => ReturnType<Verify>): Promise<boolean> {
     const { promise, resolve, reject } = Promise.withResolvers<boolean | undefined>();
-    const crowded = () => new HttpError(429, "too many passwords wait for their check");
+    const crowded = () => new HttpError(429, "too many password checks are waiting");
     const client = networkOf(holder.client).network;
     const check = () => verify().then(resolve, reject);
     using place = this.#places.take(holder, {

@@ -18,7 +18,7 @@ export async function followCertificateFiles(
         (error) => log.error("proxy certificate not renewed", { file: tls.certFile, error: String(error) }),
       ),
     onRefused: (error) =>
-      log.error("new proxy certificate refused, the old one stays", { error: error.message }),
+      log.error("the new proxy certificate is unusable, keeping the old one", { error: error.message }),
   });
   await proxy.setDefaultCertificate(files.pair);
   return files;

@@ -58,7 +58,11 @@ export class HandOvers implements AsyncDisposable {
       await sleep(openMs, signal);
       await close();
     } catch (error) {
-      if (!signal.aborted) log.error("replaced proxy listeners not closed", { reason: reasonOf(error) });
+      if (!signal.aborted) {
+        log.error("cannot close the proxy's old listeners after a change of certificates", {
+          reason: reasonOf(error),
+        });
+      }
     }
   }
 }

@@ -97,7 +97,7 @@ Deno.test("a renewed certificate loses no connections, an invalid one is reporte
     await Deno.writeTextFile(files.certFile, "no certificate");
     await until(
       "the certificate is refused",
-      () => proxied.log.lines.some((line) => /new proxy certificate refused/.test(line)),
+      () => proxied.log.lines.some((line) => /new proxy certificate is unusable/.test(line)),
     );
     assert.equal((await getOverTls(proxied.port)).name, "fourth");
   } finally {

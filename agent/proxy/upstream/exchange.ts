@@ -350,8 +350,8 @@ export class Exchange {
       return ["other", cause.status === 502 ? cause : malformed(cause)];
     }
     const reason = this.route.isHttp2
-      ? "the workload, which speaks HTTP/2, does not answer HTTP/1.1"
-      : "the workload closed the connection before it answered";
+      ? "the workload, which speaks HTTP/2, does not respond to HTTP/1.1"
+      : "the workload closed the connection before it responded";
     // A node that has sent a safe request here may try another upstream.
     const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
@@ -514,7 +514,7 @@ export class Exchange {
   timeOut(): void {
     this.#timeout = this.#delivery === "streaming" && !this.#sink!.isBlocked
       ? new HttpError(408, "the request body did not arrive in time")
-      : new HttpError(504, "the workload did not answer in time");
+      : new HttpError(504, "the workload did not respond in time");
     this.connection?.close();
   }
 
@@ -555,7 +555,7 @@ function refusalOf(hop: HopRefusal): Undelivered {
     });
   }
   if (hop === "protected") {
-    return new Undelivered(503, "the nodes disagree about the protections of this route", { hop });
+    return new Undelivered(503, "the nodes disagree about the password or allow list of this route", { hop });
   }
   if (hop === "asleep" || hop === "busy") {
     const reason = `the workload is not ${

@@ -18,7 +18,7 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
     throw invalid(
       "mounts",
       target,
-      "with a home it must be pinned, or read-only with a file at the same target",
+      "in an application that has a home node, it must be pinned, or read-only with a file at the same target",
     );
   }
   const real = twofold.filter(({ home }) => home === nodeName);

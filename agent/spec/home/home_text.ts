@@ -11,7 +11,7 @@ export function homeFolderText({ folder, absence }: HomeFolderState, { node, isL
     ? `; ${lateChangesText(folder!, node)}`
     : original === "" || isLost
     ? ""
-    : `; the original from before the move is ${original}${advice}`;
+    : `; the old directory from before the conversion is ${original}${advice}`;
   return `${path} on ${node} ${state}${rest}`;
 }
 
@@ -43,7 +43,7 @@ function amountText({ files, directories }: { files: number; directories: number
 
 /** Returns the sentence that names the original when its place ends, after which nothing remembers it; none if it is deleted. */
 export function originalText({ path, original }: { path: string; original?: string }): string[] {
-  return original ? [`the original of ${path} from before the move stays at ${original}`] : [];
+  return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];
 }
 
 /** Says why a workload cannot leave its home. */

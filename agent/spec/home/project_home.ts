@@ -32,7 +32,7 @@ export function tokenProblem(home: ProjectHome, { isDeployed }: { isDeployed: bo
 }
 
 function goHome({ folder, node }: ProjectHome): string {
-  return `its home is ${folder} on ${node}; run this there as root`;
+  return `its project directory is ${folder} on ${node}; run this there as root`;
 }
 
 /** Returns why the application's home forbids a request of root, with the way out; undefined if it does not. */
@@ -45,8 +45,8 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   if (isSameNode && from.folder === home.folder) return undefined;
   if (folders.volumes.length > 0) {
     return from === undefined
-      ? `${reason} without --no-in-place, or first release its folders with "hypercore down --to-docker"`
-      : `${reason}, or move the home with "hypercore checkout ${application} FOLDER"`;
+      ? `${reason} without --no-in-place, or first turn its managed directories back into plain ones with "hypercore down --to-docker"`
+      : `${reason}, or change its home node with "hypercore checkout ${application} DIR"`;
   }
   if (isSameNode && !isDeployed && !request.exists(home.folder)) return undefined;
   if (request.isJob) return `${reason}, or first run "hypercore up" here`;
@@ -63,7 +63,7 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   const flags = changed.map((name) => `--mount-data ${name}=switch`).join(" ");
   if (from === undefined) {
     return `${reason} without --no-in-place; to take the data along, first run "hypercore down ${application}", ` +
-      `and then deploy from that folder with --no-in-place ${flags}`;
+      `and then deploy from that directory with --no-in-place ${flags}`;
   }
   return `${reason}, or leave the files there behind with ${flags}`;
 }

@@ -174,7 +174,7 @@ export class Attestations {
       }
       return verifyAttestation(answer.attestationData, { challenge, claim });
     }
-    return { reason: `it did not answer in ${ATTEST_TRIES} attempts` };
+    return { reason: `it did not respond in ${ATTEST_TRIES} attempts` };
   }
 
   async #query(
@@ -195,12 +195,12 @@ export class Attestations {
     });
     if (payload === undefined) return undefined;
     const message = decodeClusterMessage(payload);
-    if (message instanceof Error) return { reason: "its answer cannot be read" };
+    if (message instanceof Error) return { reason: "its response cannot be read" };
     if (message.event === ClusterEvent.ERROR) {
       const refusal = unwrap(message, ErrorResponseSchema)?.error ?? "it does not say why";
       return { reason: `it refused: ${refusal.slice(0, 200)}` };
     }
-    return unwrap(message, BeaconAttestationSchema) ?? { reason: "its answer cannot be read" };
+    return unwrap(message, BeaconAttestationSchema) ?? { reason: "its response cannot be read" };
   }
 
   #sign(challenge: Challenge): Uint8Array<ArrayBuffer> {

@@ -95,7 +95,10 @@ export class Registry implements AsyncDisposable {
     const { log, endpoint, onState } = this.#options;
     const registry = endpointText(endpoint);
     if (state.kind === "connected") log.info("registered with the beacon registry", { registry });
-    else log.warn("no beacon registry: going on without it", { registry, reason: state.reason });
+    else {log.warn("cannot reach the beacon registry, continuing without it", {
+        registry,
+        reason: state.reason,
+      });}
     onState?.(isConnected);
   }
 }
@@ -243,7 +246,7 @@ function httpClient(base: string): RegistryClient {
     try {
       const response = await fetch(`${base}${path}`, { ...init, redirect: "manual", signal: scope.signal });
       await response.body?.cancel();
-      if (!response.ok) throw new Error(`it answers ${path} with status ${response.status}`);
+      if (!response.ok) throw new Error(`it responded to ${path} with status ${response.status}`);
     } catch (error) {
       throw whyNot(error, { scope, signal });
     }
@@ -300,16 +303,16 @@ async function exchange(
       const read = await connection.read(answer.subarray(length));
       const end = answer.subarray(length, length + (read ?? 0)).indexOf(10);
       if (end >= 0) return new TextDecoder().decode(answer.subarray(0, length + end));
-      if (read === null) throw new Error("it closed the connection without an answer");
+      if (read === null) throw new Error("it closed the connection without a response");
       length += read;
     }
-    throw new Error(`its answer is longer than ${MAX_REGISTRY_ANSWER_BYTES} bytes`);
+    throw new Error(`its response is longer than ${MAX_REGISTRY_ANSWER_BYTES} bytes`);
   } finally {
     signal.removeEventListener("abort", close);
   }
 }
 
 function whyNot(error: unknown, { scope, signal }: { scope: AbortScope; signal: AbortSignal }): Error {
-  if (scope.signal.aborted && !signal.aborted) return new Error(`no answer within ${REGISTRY_CALL_MS} ms`);
+  if (scope.signal.aborted && !signal.aborted) return new Error(`no response within ${REGISTRY_CALL_MS} ms`);
   return asError(error);
 }

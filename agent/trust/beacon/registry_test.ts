@@ -213,7 +213,7 @@ Deno.test("a TCP registry accepts with a line of JSON, any other response is a f
       ['{"ok":false,"error":"full"}\n', /it refused: full/],
       ["null\n", /it refused/],
       ["hello\n", /JSON/],
-      ["", /closed the connection without an answer/],
+      ["", /closed the connection without a response/],
       ["x".repeat(2 * MAX_REGISTRY_ANSWER_BYTES), /longer than|reset/],
     ] as const
   ) {

@@ -174,9 +174,9 @@ function addState({ node, reasons }: Verdict, policy: Policy, request: Placement
   }
   if (capacity === undefined) return;
   const [asked, left] = [request.reservedMilliCpus ?? request.milliCpus, Math.max(0, capacity.milliCpus)];
-  if (asked > left) add(`${asked / 1000} vCPUs are asked for, ${left / 1000} are left`);
+  if (asked > left) add(`${asked / 1000} vCPUs are requested, and ${left / 1000} are left`);
   if (allocatedBytes(request) > capacity.memoryBytes) {
-    add(`${askedMemoryText(request)}, ${mebibytes(capacity.memoryBytes)} are left`);
+    add(`${askedMemoryText(request)}, and ${mebibytes(capacity.memoryBytes)} are left`);
   }
 }
 
@@ -234,7 +234,7 @@ export function checkRequest(evaluation: Evaluation, options: { policy: Policy; 
 /** Formats a refusal: `policy "site" refuses it: rules.max_latency_ms: …; …`. */
 export function refusalText(policy: Policy, reasons: readonly Violation[]): string {
   const texts = reasons.map(({ rule, reason }) => `${rule}: ${reason}`);
-  return `policy "${policy.name}" refuses it: ${firstOf(texts)}`;
+  return `policy "${policy.name}" rejects it: ${firstOf(texts)}`;
 }
 
 function firstOf(texts: string[]): string {

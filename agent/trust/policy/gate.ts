@@ -121,7 +121,10 @@ export class PolicyGate {
     if (refused !== undefined) {
       const error = refusal(policy, refused.reasons, refused.node.name);
       if (!isDryRun) {
-        this.#options.log.info("policy refused a workload", { policy: policy.name, reason: error.message });
+        this.#options.log.info("a policy rejected a workload", {
+          policy: policy.name,
+          reason: error.message,
+        });
       }
       throw error;
     }

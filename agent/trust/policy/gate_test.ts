@@ -96,7 +96,7 @@ Deno.test("a violation by the request is denied, one by the node a precondition 
   });
   assert.equal(
     refused(() => gate.admit(undefined, placement()), "denied"),
-    'Cannot admit the workload on "n1": policy "cluster" refuses it: permissions.max_cores: 1 vCPUs are asked for, ' +
+    'Cannot admit the workload on "n1": policy "cluster" rejects it: permissions.max_cores: 1 vCPUs are requested, and ' +
       "at most 0.5 are allowed; rules.max_latency_ms: latency is 10 ms, at most 5 ms is allowed; " +
       "rules.node_tags.zone: it has no tag zone",
   );
@@ -110,7 +110,7 @@ Deno.test("a violation by the request is denied, one by the node a precondition 
       "rules.node_tags enforce",
     ],
   );
-  assert.match(logged[0], /policy refused a workload/);
+  assert.match(logged[0], /policy rejected a workload/);
 });
 
 Deno.test("a permissive policy admits, and logs and counts violations", () => {
@@ -240,7 +240,7 @@ Deno.test("a ranking ignores capacity and refuses requests that no node may run"
   assert.ok("refused" in dear && /^policy "cluster": rules\.max_price_per_gb: /.test(dear.refused));
   assert.match(
     refused(() => gate.rank(undefined, placement({ milliCpus: 3000 }), nodes), "denied"),
-    /^Cannot place "web:1": policy "cluster" refuses it: permissions\.max_cores: /,
+    /^Cannot place "web:1": policy "cluster" rejects it: permissions\.max_cores: /,
   );
 });
 

@@ -33,7 +33,7 @@ export function requestFindings(
   imageFindings(permissions, request.image, add);
   const atMost = (rule: string, what: string, asked: number, most: number | undefined) => {
     if (most !== undefined && asked > most) {
-      add(rule, `${amount(asked)} ${what} are asked for, at most ${most} are allowed`);
+      add(rule, `${amount(asked)} ${what} are requested, and at most ${most} are allowed`);
     }
   };
   const { cores, memoryMib } = demandOf(request);
@@ -234,7 +234,7 @@ function quotaFindings(
   );
   const check = (what: string, asked: number, used: number, most: number | undefined) => {
     if (most === undefined || used + asked <= most) return;
-    add(`${quota.label}=${shown(value)} has ${used} of ${most} ${what}, ${amount(asked)} more are asked for`);
+    add(`${quota.label}=${shown(value)} has ${used} of ${most} ${what}, ${amount(asked)} more are requested`);
   };
   check("workloads", 1, same.length, quota.maxWorkloads);
   const { cores, memoryMib } = demandOf(request);

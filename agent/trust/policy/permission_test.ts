@@ -149,16 +149,16 @@ const rows: Record<
     rule: { max_cores: 1.5 },
     admits: [{ milliCpus: 1500 }],
     refuses: [
-      [{ milliCpus: 1501 }, /max_cores: 1\.501 vCPUs are asked for, at most 1\.5/],
-      [{ usesIdleCpus: true }, /max_cores: unlimited vCPUs are asked for/],
+      [{ milliCpus: 1501 }, /max_cores: 1\.501 vCPUs are requested, and at most 1\.5/],
+      [{ usesIdleCpus: true }, /max_cores: unlimited vCPUs are requested/],
     ],
   },
   "the most memory": {
     rule: { max_memory_mib: 256 },
     admits: [{ memoryBytes: 256 * 2 ** 20 }],
     refuses: [
-      [{ memoryBytes: 257 * 2 ** 20 }, /max_memory_mib: 257 MiB of memory are asked for, at most 256/],
-      [{ usesFreeMemory: true }, /max_memory_mib: unlimited MiB of memory are asked for/],
+      [{ memoryBytes: 257 * 2 ** 20 }, /max_memory_mib: 257 MiB of memory are requested, and at most 256/],
+      [{ usesFreeMemory: true }, /max_memory_mib: unlimited MiB of memory are requested/],
     ],
   },
   "the most environment variables": {
@@ -240,7 +240,7 @@ Deno.test("a quota counts other workloads with the same label value", () => {
   const two = [of("a", "1"), of("a", "2"), of("b", "3")];
   assert.deepEqual(reasons(permissions, { labels: { team: "b" } }, two), []);
   assert.deepEqual(reasons(permissions, { labels: { team: "a" } }, two), [
-    "permissions.quotas[0]: team=a has 2 of 2 workloads, 1 more are asked for",
+    "permissions.quotas[0]: team=a has 2 of 2 workloads, 1 more are requested",
   ]);
   assert.deepEqual(reasons(permissions, { id: "2", labels: { team: "a" } }, two), []);
   assert.match(

@@ -58,7 +58,7 @@ Deno.test("a permission query returns the violations of a described workload", a
     },
   );
   assert.equal(found.decision, "REFUSE");
-  assert.equal(found["reason.0"], "permissions.max_cores: 4 vCPUs are asked for, at most 2 are allowed");
+  assert.equal(found["reason.0"], "permissions.max_cores: 4 vCPUs are requested, and at most 2 are allowed");
   assert.equal(
     found["reason.1"],
     "permissions.allowed_host_ports: host port 80 is not allowed (allowed: 443)",

@@ -140,8 +140,8 @@ Deno.test("a node without capacity refuses in every mode", () => {
   for (const mode of ["enforce", "permissive"] as const) {
     const { refused } = evaluate(policy({ mode }), placement(), nodes);
     assert.deepEqual(refused[0].reasons.map(({ reason }) => reason), [
-      "1 vCPUs are asked for, 0.5 are left",
-      "512 MiB of memory are asked for, 0 are left",
+      "1 vCPUs are requested, and 0.5 are left",
+      "512 MiB of memory are requested, and 0 are left",
     ]);
   }
 });

@@ -68,10 +68,10 @@ class RequiredSignature implements SignatureRule {
     const reason = `image "${image}" (${digest}) has no valid signature by ${keys}: ${result.reason}`;
     observe?.({ kind: "violation", rule: RULE, mode });
     if (mode === "permissive") return log.warn("policy violated", { policy, rule: RULE, reason });
-    log.info("policy refused a workload", { policy, reason });
+    log.info("a policy rejected a workload", { policy, reason });
     throw new RuntimeError(
       result.isUnknown ? "unavailable" : "not-found",
-      `Cannot admit the workload: policy "${policy}" refuses it: ${RULE}: ${reason}`,
+      `Cannot admit the workload: policy "${policy}" rejects it: ${RULE}: ${reason}`,
     );
   }
 }

@@ -146,7 +146,7 @@ export class PolicyStore implements AsyncDisposable {
     } catch (error) {
       this.#reloadError = reasonOf(error);
       observe?.({ kind: "reload", outcome: "failed" });
-      log.error("the new policy is refused, the old one stays", {
+      log.error("the new policy is invalid, keeping the old one", {
         error: this.#reloadError,
         policy: before?.policy.name,
         id: before?.policy.id,

@@ -79,7 +79,7 @@ Deno.test("an invalid or removed file leaves the policy in force and is logged o
   assert.equal(store.current?.policy.name, "first");
   assert.match(store.reloadError, /line 3, mode: must be "enforce" or "permissive"/);
   assert.equal(errors.length, 1);
-  assert.match(errors[0], /the new policy is refused, the old one stays: .*line 3, mode/);
+  assert.match(errors[0], /the new policy is invalid, keeping the old one: .*line 3, mode/);
   await Deno.remove(file);
   await test.look();
   await test.look();

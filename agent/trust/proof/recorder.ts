@@ -162,7 +162,7 @@ export class ProofRecorder implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    this.#closing.abort(new RuntimeError("canceled", "Cannot record a proof: the agent is stopping"));
     this.#cancelTimer();
     this.#cancelNotification?.();
     await this.#watching;
@@ -255,7 +255,7 @@ export class ProofRecorder implements AsyncDisposable {
     } catch (error) {
       if (this.#closing.signal.aborted) return;
       this.#options.observe?.({ kind: "failed" });
-      this.#options.log.warn("cannot make a proof", { id, kind, error: reasonOf(error) });
+      this.#options.log.warn("cannot create a proof of resource use", { id, kind, error: reasonOf(error) });
     } finally {
       if ((kind === "stop" || kind === "gone") && this.#tracked.get(id) === tracked) this.#tracked.delete(id);
     }
@@ -278,7 +278,7 @@ export class ProofRecorder implements AsyncDisposable {
     const metrics = kind === "gone"
       ? undefined
       : await engine.metrics(id, options).catch((error): ContainerMetrics | undefined => {
-        log.debug("a workload cannot be measured", { id, kind, error: reasonOf(error) });
+        log.debug("cannot measure the resource use of a workload", { id, kind, error: reasonOf(error) });
         return undefined;
       });
     const measuredMs = monotonicMs();
@@ -327,7 +327,7 @@ export class ProofRecorder implements AsyncDisposable {
       observe?.({ kind: "aggregated", durationMs: monotonicMs() - beganMs });
       await this.#sweep();
     } catch (error) {
-      log.warn("a round of proofs failed", { error: reasonOf(error) });
+      log.warn("cannot create the periodic proofs of resource use", { error: reasonOf(error) });
     }
   }
 

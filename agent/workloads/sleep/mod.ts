@@ -119,7 +119,7 @@ export class Sleeper implements WorkloadSleeper {
       );
     }
     if (workload.record.lastSleep === lastSleep.suspended) {
-      workload.setLastSleep(lastSleep.lost("its virtual machine has ended, for example at a reboot"));
+      workload.setLastSleep(lastSleep.lost("its virtual machine has exited, for example at a reboot"));
     }
     if (container?.status === "created") {
       const hasSecrets = secrets.files.length + Object.keys(secrets.secretEnv).length > 0;
@@ -128,7 +128,7 @@ export class Sleeper implements WorkloadSleeper {
     }
     workload.enter("starting", "its next start is being prepared");
     this.#context.background(
-      "cannot prepare a sleeping workload",
+      "cannot prepare the next start of a sleeping workload",
       id,
       () =>
         this.#context.queue.run(id, async () => {
@@ -259,7 +259,7 @@ export class Sleeper implements WorkloadSleeper {
       if (workload.record !== next) this.#release(workload);
     }
     this.#enter(workload);
-    log.info("workload falls asleep", { id });
+    log.info("putting an idle workload to sleep", { id });
     await this.#settle(workload, () => this.#context.emit("sleeping", id, workload.reason));
     return 0;
   }
@@ -298,7 +298,7 @@ export class Sleeper implements WorkloadSleeper {
   async #rest(workload: Workload): Promise<void> {
     await this.#hold(workload);
     this.#enter(workload);
-    this.#context.background("cannot hold the connections of a workload", workload.id, async () => {
+    this.#context.background("cannot queue new connections to a sleeping workload", workload.id, async () => {
       await this.#holdForwarded(workload.id);
     });
   }
@@ -385,7 +385,10 @@ export class Sleeper implements WorkloadSleeper {
     try {
       return await engine.start(id, { signal });
     } catch (error) {
-      log.warn("cannot start a prepared process, creating another", { id, error: reasonOf(error) });
+      log.warn("cannot wake a workload in its prepared container, creating another container", {
+        id,
+        error: reasonOf(error),
+      });
       return undefined;
     } finally {
       signal.throwIfAborted();
@@ -439,7 +442,7 @@ export class Sleeper implements WorkloadSleeper {
     const { closing, queue, ledger, options: { log, nowMs, setTimer } } = this.#context;
     if (closing.signal.aborted || workload.abort.signal.aborted) return;
     const { id } = workload;
-    log.warn("cannot prepare a sleeping workload", { id, error: reasonOf(error) });
+    log.warn("cannot prepare the next start of a sleeping workload", { id, error: reasonOf(error) });
     workload.restartAtMs = nowMs() + PREPARE_AGAIN_MS;
     workload.enter("backing-off", reasonOf(error));
     ledger.adopt(id, allocationOf(workload));
@@ -486,10 +489,14 @@ export class Sleeper implements WorkloadSleeper {
       this.#context.ledger.adopt(id, allocationOf(workload));
     }
     const { proxy: { sleeping } } = this.#context.options;
-    this.#context.background("cannot release the requests of a workload", id, async () => {
-      if (phase !== "running") await sleeping.refuse(address);
-      await sleeping.release(address, container?.address);
-    });
+    this.#context.background(
+      "cannot pass the waiting requests on to a workload that has woken up",
+      id,
+      async () => {
+        if (phase !== "running") await sleeping.refuse(address);
+        await sleeping.release(address, container?.address);
+      },
+    );
   }
 
   /** Ends the report that a workload cannot wake once it could, because its next request may be far away. */

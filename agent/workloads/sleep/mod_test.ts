@@ -110,12 +110,12 @@ Deno.test("a workload whose node has no room stays asleep with a reason until th
   }
   assert.match(
     proxy.sleeping.outcomes[0],
-    /^the workload is asleep, and it cannot wake: 8 vCPUs are asked for, 7 of 8/,
+    /^the workload is asleep, and it cannot wake: 8 vCPUs are requested, and 7 of 8/,
   );
   assert.equal(proxy.sleeping.outcomes.length, 2);
   assert.equal(workload.phase, "sleeping");
-  await assert.rejects(manager.keepAwake(workload.id), /8 vCPUs are asked for/);
-  await assert.rejects(manager.restart(workload.id), /8 vCPUs are asked for/);
+  await assert.rejects(manager.keepAwake(workload.id), /8 vCPUs are requested/);
+  await assert.rejects(manager.restart(workload.id), /8 vCPUs are requested/);
   assert.equal(workload.phase, "sleeping");
   await test.pass(SLEEP_AFTER_MS);
   assert.match(workload.reason, /^it cannot wake/);

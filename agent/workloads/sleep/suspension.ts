@@ -65,7 +65,7 @@ export async function discardVm(
   const { closing: { signal }, options: { engine, log } } = context;
   const { id, container } = workload;
   if (container?.status !== "suspended") return;
-  const reason = `its virtual machine has ended with exit code ${exitCode}`;
+  const reason = `its virtual machine exited with code ${exitCode}`;
   log.warn("a suspended virtual machine has lost its memory", { id, reason });
   workload.setContainer({ ...container, status: "stopped" });
   await noteSleep(context, workload, lastSleep.lost(reason));
@@ -79,6 +79,9 @@ export async function noteSleep(context: WorkloadContext, workload: Workload, te
   if (workload.record.lastSleep === text) return;
   workload.setLastSleep(text);
   await engine.setLabels(id, encodeState(workload.record)).catch((error) =>
-    log.warn("cannot store how a workload sleeps", { id, error: reasonOf(error) })
+    log.warn("cannot store whether a sleeping virtual machine has kept its memory", {
+      id,
+      error: reasonOf(error),
+    })
   );
 }

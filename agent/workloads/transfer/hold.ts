@@ -92,7 +92,7 @@ export function releaseHold(context: WorkloadContext, leaderId: string, successo
   for (const workload of heldFor(context, leaderId, successor)) {
     if (workload.hold!.isEnding) continue;
     dropHold(workload);
-    context.background("cannot start a workload that was not moved", workload.id, () => {
+    context.background("cannot restart a workload after its move was canceled", workload.id, () => {
       return context.queue.run(workload.id, () => context.resume(workload));
     });
   }
@@ -134,7 +134,7 @@ export function giveWorkload(
     for (const each of members) {
       dropHold(each);
       context.background(
-        "cannot remove a workload that has moved yet",
+        "cannot remove the old container of a workload that has moved, will retry",
         each.id,
         () => stopWorkload(context, each),
       );

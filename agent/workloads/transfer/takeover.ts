@@ -69,7 +69,7 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
   const { engine } = context.options;
   workload.isUndecided = true;
   context.background(
-    "cannot end an instance that may belong to another node",
+    "cannot stop the container of a workload whose move to this node is not confirmed",
     id,
     () =>
       context.queue.run(id, async () => {
@@ -131,7 +131,7 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
       } else {
         // The stop is queued behind this operation, so it must not be awaited here.
         context.background(
-          "cannot remove an instance yet",
+          "cannot remove the container of a canceled move, will retry",
           id,
           () => stopWorkload(context, workload, { graceMs: 0 }),
         );
@@ -213,7 +213,7 @@ async function requireUp(context: WorkloadContext, workload: Workload, signal: A
     await context.pause(HEALTH_POLL_MS);
   }
   const { status, exitCode } = await engine.get(workload.id);
-  if (status !== "running") throw refusal(workload, `its process has ended with exit code ${exitCode}`);
+  if (status !== "running") throw refusal(workload, `its process exited with code ${exitCode}`);
 }
 
 function refusal({ id }: Workload, reason: string): RuntimeError {

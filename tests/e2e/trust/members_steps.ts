@@ -44,7 +44,7 @@ export const steps: Steps = async (test, trust) => {
       /^Hello/,
     );
     assert.notEqual((await n4.cli(["exec", neighbor, "true"])).code, 0);
-    assert.match((await client.cli(n2, "info")).err, /suspended, because a revoked node created it/);
+    assert.match((await client.cli(n2, "info")).err, /quarantined, because a revoked node created it/);
     for (const agent of agents) assert.match(await agent.page(neighbor), /^Hello/);
     assert.match(await n2.ok("members", "review"), /^members-n4 +api-token\/members-ci +suspended/m);
     await n1.ok("members", "confirm", n4.name);

@@ -39,7 +39,10 @@ Deno.test("a node with workloads restarts them in a new subnet", async (test) =>
     await until("n1 serves it", async () => /Hello/.test(await n1.page(web)));
     await n2.ok("exec", web, "--", "sh", "-c", "test -e /kept && wget -qO- client:8080");
     const log = (await Deno.readTextFile(n2.logFile)).split("\n");
-    assert.match(log.findLast((line) => line.includes("restarting the workloads in a new subnet"))!, reason);
+    assert.match(
+      log.findLast((line) => line.includes("restarting the workloads, because this node has a new subnet"))!,
+      reason,
+    );
     const { stdout } = await n2.host.run(
       "sh",
       "-c",

@@ -153,7 +153,7 @@ Deno.test("each example policy selects the right one of three different nodes", 
       const refused = await n1.cli(["spawn", "--image", TAGGED, "--policy", example("high-trust")]);
       assert.match(
         refused.err,
-        /Cannot place "test\/web:1": policy "high-trust" refuses it: permissions\.require_image_digest: /,
+        /Cannot place "test\/web:1": policy "high-trust" rejects it: permissions\.require_image_digest: /,
       );
       const id = await placed(n1, example("high-trust"), {
         on: "n2",

@@ -99,7 +99,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   assert.equal(refused.code, 1);
   assert.match(
     refused.err,
-    /policy "site" refuses it: permissions\.allowed_images: .*; permissions\.max_cores: 3 vCPUs/,
+    /policy "site" rejects it: permissions\.allowed_images: .*; permissions\.max_cores: 3 vCPUs/,
   );
   assert.match(refused.err, /network\.ingress_ports: container port 22 is not allowed \(allowed: 8080/);
   assert.deepEqual(await agent.inventory(), before);
@@ -127,7 +127,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   const closed = await agent.spawn(...WEB, "--policy", "closed");
   assert.deepEqual(await reached(agent, closed), []);
   const loose = await agent.cli(["spawn", ...WEB, "--cpu", "3", "--policy", `${dir}/closed.json`]);
-  assert.match(loose.err, /policy "site\+closed" refuses it: permissions\.max_cores: 3 vCPUs .* at most 2/);
+  assert.match(loose.err, /policy "site\+closed" rejects it: permissions\.max_cores: 3 vCPUs .* at most 2/);
   const root = await agent.cli(["spawn", ...WEB, "--userns", "host", "--policy", "closed"]);
   assert.match(root.err, /permissions\.deny_host_userns: root in the workload would be root on the host/);
   const unknown = await agent.cli(["spawn", ...WEB, "--policy", "nobody"]);
@@ -190,8 +190,8 @@ async function reloadsPolicy({ agent, write }: Site): Promise<void> {
   const broken = await shown();
   assert.equal(broken.name, "narrower");
   assert.match(broken.reloadError, /line 4, rules\.max_latency_ms: must be a number/);
-  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is refused, the old one stays/);
-  assert.match((await agent.cli(["spawn", ...WEB, "--cpu", "3"])).err, /policy "narrower" refuses it/);
+  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is invalid, keeping the old one/);
+  assert.match((await agent.cli(["spawn", ...WEB, "--cpu", "3"])).err, /policy "narrower" rejects it/);
 
   // An agent with an invalid policy does not start.
   await agent.end("SIGTERM");

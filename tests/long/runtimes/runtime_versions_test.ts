@@ -77,7 +77,10 @@ exec ${versions.at(-1)!.binDir}/runc "$@"
       const check = async () => {
         await serves(agent, first);
         await until("the API answers", async () => await readiness() !== "");
-        assert.equal(await readiness(), "not ready: the first container has not started yet\n503");
+        assert.equal(
+          await readiness(),
+          "not ready: the agent is still testing whether this node can start containers\n503",
+        );
         assert.doesNotMatch(await agent.ok("info"), /NOT READY/);
         await Deno.remove(held);
         await until("the check fails", async () => reason.test(await readiness()));

@@ -268,7 +268,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       assert.deepEqual(JSON.parse(await n2.ok("cordon", "n1", "--json")), { node: "n1", cordoned: true });
       assert.equal(JSON.parse(await n1.ok("info", "--json")).cordoned, true);
       await everywhere("n1 is cordoned", async (agent) => (await memberOf(agent, "n1"))?.cordoned === true);
-      const full = "n2: Cannot admit the workload: 1 vCPUs are asked for, 0 of 2 are left; " +
+      const full = "n2: Cannot admit the workload: 1 vCPUs are requested, and 0 of 2 are left; " +
         "lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit";
       const stays = (node: string) => (out: string) =>
         assert.deepEqual(JSON.parse(out), { id: web, step: "placing", node, detail: "" });

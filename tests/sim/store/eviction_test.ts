@@ -62,7 +62,7 @@ Deno.test("a full quota refuses a deploy and its dry run, and spares what is nee
   for (const isDryRun of [true, false]) {
     await assert.rejects(
       changes.deploy(site("blog", 1, 2 * SITE_BYTES), { isDryRun }),
-      /Cannot deploy "blog": the cluster has no room for more files of applications: .* the limit is 64.0 MiB; remove unused/,
+      /Cannot deploy "blog": the cluster cannot store more files of applications: .* the limit is 64.0 MiB; remove unused/,
     );
   }
   const { plan } = await changes.deploy(site("blog", 1), { isDryRun: true });

@@ -248,7 +248,7 @@ Deno.test("each refusal has a unique code and a message", () => {
   for (const name of REFUSAL_NAMES) {
     assert.equal(refusalOf(refusalCode(name)), name);
     assert.match(new HandshakeError(name, "us").message, /^(it|its|the|another) /);
-    assert.match(new HandshakeError(name, "peer").message, /^it refused the connection: /);
+    assert.match(new HandshakeError(name, "peer").message, /^it rejected the connection: /);
   }
   assert.equal(refusalOf(200), "malformed");
 });

@@ -141,7 +141,7 @@ const REFUSALS = {
   malformed: { code: 5, text: "it does not speak Hypercore's protocol between nodes" },
   busy: { code: 6, text: "it has too many connections open" },
   closing: { code: 7, text: "it is shutting down" },
-  "wrong-node": { code: 8, text: "another node answers at its address" },
+  "wrong-node": { code: 8, text: "another node responds at its address" },
   timeout: { code: 9, text: "it did not finish the handshake in time" },
   closed: { code: 10, text: "it closed the connection during the handshake" },
   certificate: { code: 11, text: "its certificate is not the one it announces" },
@@ -171,7 +171,7 @@ export class HandshakeError extends Error {
 
   /** @param by side that refused the handshake: this node (`us`) or the other one (`peer`) */
   constructor(readonly refusal: HandshakeRefusal, readonly by: "us" | "peer") {
-    super(by === "peer" ? `it refused the connection: ${fromAfar(refusal)}` : REFUSALS[refusal].text);
+    super(by === "peer" ? `it rejected the connection: ${fromAfar(refusal)}` : REFUSALS[refusal].text);
   }
 }
 

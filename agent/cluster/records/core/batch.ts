@@ -135,7 +135,7 @@ export class Batch {
       const record = this.get(key);
       if (record === undefined || !eviction.covers(record)) continue;
       if (record.value === undefined) this.#forget(record);
-      else this.demote(record, "the cluster removed it while this node was away");
+      else this.demote(record, "the cluster removed it while this node was offline");
       this.evicted.push(record);
     }
   }

@@ -72,14 +72,16 @@ export class Eviction {
   static in({ key, value, version }: SignedRecord): Eviction | undefined {
     if (value === undefined || !key.startsWith(EVICTION_PREFIX)) return undefined;
     const [, kind] = key.split("/");
-    if (!isEvictable(`${kind}/`)) throw new Error("it evicts records that must stay");
+    if (!isEvictable(`${kind}/`)) {
+      throw new Error("this range tombstone includes records that must never be deleted");
+    }
     const bytes = Buffer.from(value);
     const count = bytes.readUInt32LE(FILTER_BYTES);
     const kept = new Set<bigint>();
     for (let i = 0; i < count; i++) kept.add(bytes.readBigUInt64LE(KEPT_OFFSET + 8 * i));
     const horizon = new Map<string, number>(JSON.parse(bytes.toString("utf8", KEPT_OFFSET + 8 * count)));
     if (!horizon.values().every((counter) => Number.isInteger(counter) && counter < version.counter)) {
-      throw new Error("it evicts records that are newer than itself");
+      throw new Error("this range tombstone includes records that are newer than itself");
     }
     return new Eviction(kind, horizon, value.subarray(0, FILTER_BYTES), kept);
   }

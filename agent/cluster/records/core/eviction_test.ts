@@ -23,5 +23,7 @@ Deno.test("an eviction cannot cover members, revocations or future records", () 
     Eviction.in(fake<SignedRecord>({ ...revision(`eviction/${kind}/a`, counter), value }));
   assert.ok(read("app", 21)!.covers(revision("app/x", 1)));
   assert.throws(() => read("app", 20), /newer than itself/);
-  for (const kind of ["member", "denied", "eviction"]) assert.throws(() => read(kind, 21), /must stay/);
+  for (const kind of ["member", "denied", "eviction"]) {
+    assert.throws(() => read(kind, 21), /must never be deleted/);
+  }
 });

@@ -142,7 +142,7 @@ export function overflowOf(level: QuotaLevel, added: Amount): string | undefined
     ? `they take ${used.size} records, and the limit is ${limit.size}`
     : `they take ${mibText(used.bytes)} and need ${Math.ceil(added.bytes / 1_024)} KiB more, ` +
       `and the limit is ${mibText(limit.bytes)}`;
-  return `the cluster has no room for more ${QUOTAS[quota].what}: ${amounts}; ${QUOTAS[quota].remedy}`;
+  return `the cluster cannot store more ${QUOTAS[quota].what}: ${amounts}; ${QUOTAS[quota].remedy}`;
 }
 
 function mibText(bytes: number): string {

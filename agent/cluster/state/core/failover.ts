@@ -147,8 +147,8 @@ export class Failover implements RescheduleView {
     if (!this.#needsMajority) return;
     this.#hasWarned = true;
     const rest = known === 2
-      ? "with two members that requires --respawn-quorum any"
-      : "that requires more than half of them, so revoke those that are gone for good";
+      ? "with two members, rescheduling requires --respawn-quorum any"
+      : "rescheduling requires more than half of the members, so revoke the members that are gone for good";
     this.#context.note(
       this.#context.selfId,
       `Cannot reschedule workloads: ${alive} of ${known} members can be reached; ${rest}`,
@@ -225,14 +225,14 @@ export class Failover implements RescheduleView {
         const { service, condition, limitMs } = action.wait;
         this.#context.note(
           lost.from,
-          `Workload "${lost.id}" starts elsewhere once "${service}" is ${condition}, or after ${
+          `Workload "${lost.id}" will start on another node once "${service}" is ${condition}, or after ${
             limitMs / 1000
           } s`,
         );
       } else {
         this.#context.note(
           lost.from,
-          `Cannot start workload "${lost.id}" elsewhere: this node does not have its configuration`,
+          `Cannot start workload "${lost.id}" on another node: this node does not have its configuration`,
         );
       }
     }
@@ -410,7 +410,7 @@ export class Failover implements RescheduleView {
     // The controller of its application starts a replica that no node has.
     if (state.mirrored && effect.request.replica === undefined) this.#evacuations.standBy(effect);
     this.#context.emit(effect);
-    this.#context.note(lost.from, `Starting workload "${lost.id}" elsewhere, generation ${generation}`);
+    this.#context.note(lost.from, `Starting workload "${lost.id}" on another node, generation ${generation}`);
   }
 
   /** Returns the complete request of a lost workload, with its host name and the digest of its image; undefined if this node has none. */

@@ -189,7 +189,7 @@ export class InstanceIndex {
     const [first] = live;
     const other = live.find((instance) => instance.nodeId === nodeId)!;
     if (compareGenerations(first, other) > 0) {
-      return "the instance there ran or was started on the majority's side of the cluster";
+      return "that node was with the majority while the cluster was split";
     }
     return first.state.generation > other.state.generation
       ? "the instance there was started later"

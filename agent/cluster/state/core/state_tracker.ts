@@ -331,7 +331,7 @@ export class StateTracker {
     const { nowMs, selfId } = this.#context;
     const all = this.#all;
     if (all.askedMs !== undefined && nowMs - all.askedMs >= FETCH_TIMEOUT_MS) {
-      this.learnedAll(all.nodeId!, new Error("it did not answer"));
+      this.learnedAll(all.nodeId!, new Error("it did not respond"));
     }
     if (this.#all.askedMs !== undefined || this.#all.dueMs > nowMs) return;
     const others = this.#context.liveNodes().filter((id) => id !== selfId);

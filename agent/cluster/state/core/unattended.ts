@@ -96,8 +96,11 @@ export class UnattendedWorkloads {
       each.evidence = { writes: judgeWrites({ idleMs, awayMs, agent: this.#fateOf(nodeId) }), isCutOff };
       if (idleMs !== "unknown" && idleMs < awayMs) each.writtenMs = nowMs - idleMs;
       if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
-      const text = `Workload "${id}" stays on its node, which still writes to its mirror; that takes over ` +
-        `once the agent has been away for ${AGENT_GRACE_MS / 1000} s while a majority is up`;
+      const text =
+        `Workload "${id}" stays on its node, which is still writing to the mirror. It fails over ` +
+        `once that node's agent has been down for ${
+          AGENT_GRACE_MS / 1000
+        } s, if a majority of the nodes is up`;
       each.isReported = true;
       this.#context.note(nodeId, text);
     }

@@ -314,7 +314,7 @@ export class AcmeError extends Error {
     const reasons = [detail, ...(Array.isArray(subproblems) ? subproblems.map((each) => each?.detail) : [])]
       .filter((each) => typeof each === "string" && each !== "");
     const fallback = status !== undefined && status >= 500 ? "" : "malformed";
-    const text = reasons.length > 0 ? reasons.join("; ") : `the authority answered with status ${status}`;
+    const text = reasons.length > 0 ? reasons.join("; ") : `the authority responded with status ${status}`;
     return new AcmeError(text.slice(0, MAX_REASON_LENGTH), {
       type: typeof type === "string" && type.startsWith(PREFIX) ? type.slice(PREFIX.length) : fallback,
       retryAfterMs,

@@ -33,7 +33,7 @@ Deno.test("check fails with the cause while a service on a live node does not se
     ["status 500", { ...RUNNING, health: "unhealthy", healthReason: "status 500" }],
     ["takes no writes", { ...RUNNING, stall: { reason: "it takes no writes" } }],
     ["cannot write to its disk", { ...RUNNING, sourceRequest: WITH_VOLUME }, { conditions: ["disk"] }],
-    ["its present state has not arrived", RUNNING, { isOutdated: true }],
+    ["has not reported its current state yet", RUNNING, { isOutdated: true }],
   ];
   for (const [cause, state, node] of rows) {
     const texts = textsOf(state, node);

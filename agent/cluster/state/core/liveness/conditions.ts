@@ -13,10 +13,10 @@ const CONDITIONS = {
   },
   proxy: {
     text: "its proxy cannot start",
-    remedy: "remove the cause that its agent logs, or restart that agent",
+    remedy: "look for the cause in the log of its agent, or restart the agent",
   },
   network: {
-    text: "its link passes only small packets",
+    text: "its network connection drops large packets",
     remedy: "give its interface and the network the same MTU",
   },
 } as const;

@@ -25,7 +25,7 @@ export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairme
   if (node.isOutdated) {
     return {
       status: "unreachable",
-      reason: `its node "${node.name}" answers, but its present state has not arrived`,
+      reason: `its node "${node.name}" responds, but has not reported its current state yet`,
     };
   }
   // A mirrored volume shows by its heartbeats whether the disk's failure affects it.
