@@ -72,7 +72,9 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
-  for (const reason of await blockCovers(config.dataDir)) log.warn("a covered folder is bare", { reason });
+  for (const reason of await blockCovers(config.dataDir)) {
+    log.warn("cannot block access to a managed directory whose volume is not mounted", { reason });
+  }
   await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes, reclaim });
   return { volumes, copyFiles, ...await openBackupStorage(config, reclaim) };

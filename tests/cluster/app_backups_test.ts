@@ -185,7 +185,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
       }
     }
     assert.match((await cli("backups", application)).out, /^TIME.*\n[^(]*\n.*\(lost\).*\n$/);
-    await assert.rejects(apps.restore({ application }), /its backup of \S+ is damaged; --at takes/);
+    await assert.rejects(apps.restore({ application }), /its backup of \S+ is damaged; use --at to choose/);
   });
 
   await t.step("the settings of deploy outlast a rollback, until they are turned off", async () => {

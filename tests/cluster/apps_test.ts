@@ -262,7 +262,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const { volumes = [] } = await n1.call("hypercore.v1.VolumeService/List", {});
     // No service has used this one since the rollback.
     assert.deepEqual((volumes as { name: string }[]).map(({ name }) => name), ["shop_data"]);
-    await assert.rejects(follow(first.restart({ application: "shop" })), /none has this name/);
+    await assert.rejects(follow(first.restart({ application: "shop" })), /no application has this name/);
   });
 
   const blog = (services: Parameters<typeof application>[1], dryRun = false) =>
@@ -285,7 +285,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
         /service "web": .*n1, n2, n3: constraint "disk=ssd" is not met/,
       );
     }
-    await assert.rejects(first.list({ application: "blog" }), /none has this name/);
+    await assert.rejects(first.list({ application: "blog" }), /no application has this name/);
     // Spread over all nodes, the small ones would leave no room.
     const large = { ...taking(0.9, 2), dependsOn: [{ service: "small", condition: "started" }] };
     const small = { ...taking(0.3, 3), image: "hypercore.internal/blog/small" };

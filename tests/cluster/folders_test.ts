@@ -244,7 +244,7 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
     "deleted shop.db..declared--1",
     "deleted shop_pg",
     "kept other its name does not begin with shop_",
-    "kept shop.data it takes the place of a folder",
+    "kept shop.data it holds the data of one of the project's directories",
     "kept shop.old..declared--1 no service uses it any more",
     "kept shop_old no service uses it any more",
     "kept shop_outer it is external",

@@ -125,7 +125,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       await until("the return waits", () => homes.nodeOf("blog")!.groups.at(0)?.awaited.includes("restore"));
       assert.match(
         await cli("apps blog"),
-        /its files are on n2, and return after its deploy or restore has ended/,
+        /its files are on n2, and come back after its deploy or restore has finished/,
       );
     }
     await moving;

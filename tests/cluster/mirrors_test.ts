@@ -33,7 +33,7 @@ Deno.test("copies without enough nodes or their package are refused, and change 
   await assert.rejects(mirrors.set({ name: "pg", copies: 2 }), /qemu-storage-daemon is missing/);
   await assert.rejects(
     mirrors.set({ name: "pg", sizeBytes: 1n << 30n }),
-    /a plain folder has no size/,
+    /a plain directory has no size limit/,
   );
   assert.deepEqual(await wanted(), [0]);
 });
@@ -186,7 +186,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
       takeovers.failOver({ mounts: [create(MountSchema, { type: "volume", source })] });
     await untilRecordsAgree(shop.nodes);
     await assert.rejects(failOver("notes"), /"notes": it has no mirror$/);
-    await assert.rejects(failOver("gone"), /"gone": it was removed or given up$/);
+    await assert.rejects(failOver("gone"), /"gone": it was removed or discarded$/);
     await until("the lease has ended", () => voter.running.volumeRecords.registers("notes")[0].leaseMs === 0);
   });
 

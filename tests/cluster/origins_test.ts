@@ -312,7 +312,7 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     define("half", "a:/a", "b:/b");
     assert.match(
       await cli("up --yes", { ...refused, project: "half" }),
-      /its move from Docker was interrupted/,
+      /its migration from Docker was interrupted/,
     );
     await cli("up --no-from-docker", { project: "half" });
     assert.throws(() => read("half_a", "1"), Deno.errors.NotFound);

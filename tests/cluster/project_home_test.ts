@@ -119,7 +119,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       const type = source.includes("~") ? "bind" : "volume";
       const other = application("other", { type, source, target: "/a", readOnly: true });
       assert.match(await call("AppService/Deploy", { ...admin, application: other }), /mounts more/);
-      await refused(`spawn web:1 --volume ${source}:/a:ro`, /closed to tokens/, admin);
+      await refused(`spawn web:1 --volume ${source}:/a:ro`, /tokens cannot access/, admin);
     }
     const volumes = [{ path: "~/later", volume: "later.mine" }];
     const planted = { ...application("later"), folders: { volumes } };
@@ -130,7 +130,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     };
     assert.match(
       await call("ScheduleService/Create", { ...operator, cron: "* * * * *", request }),
-      /closed to tokens/,
+      /tokens cannot access/,
     );
     await cli("node disallow app:other:~");
   });
@@ -336,7 +336,10 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
         token,
       );
     }
-    assert.match(await call("AppService/List", { ...admin, application: "shop" }), /none has this name/);
+    assert.match(
+      await call("AppService/List", { ...admin, application: "shop" }),
+      /no application has this name/,
+    );
     await cli("remove shop", scoped);
     await cli("up -d");
     await cli("scale shop/web=1", scoped);
@@ -411,7 +414,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     const name = "wiki.srv.wiki--node";
     const here = { folder: "blog" };
     await cli(`spawn web:1 --name job --volume ${name}:/all`, here);
-    await refused("exec -T job true", /closed to tokens/, { ...here, ...operator });
+    await refused("exec -T job true", /tokens cannot access/, { ...here, ...operator });
     await refused("update job --image web:2", /job:\/all mounts more/, { ...here, ...operator });
     for (const line of [`export ${name}`, `restore ${name}`]) {
       await refused(`volume ${line}`, /role admin/, { ...here, ...operator });
@@ -435,9 +438,9 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     assert.match(await call("VolumeService/SetAside", { ...operator, name }), /role admin/);
     assert.match(
       await call("BackupService/Restore", { ...admin, volume: "any", newName: name }),
-      /covered folders/,
+      /managed directories/,
     );
-    await refused(`volume import ${name}2`, /covered folders/, { ...here, ...admin });
+    await refused(`volume import ${name}2`, /managed directories/, { ...here, ...admin });
   });
 
   await step("only an administrator replaces the stored files of a revision", async () => {

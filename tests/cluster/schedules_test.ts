@@ -78,7 +78,7 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
   await checkAt(startMs + 2 * HOUR_MS + 30 * SECOND_MS);
   await until(
     "the missed run is reported",
-    () => notes.some((note) => /"backup" missed a run.*has not ended/.test(note)),
+    () => notes.some((note) => /"backup" missed a run.*has not finished/.test(note)),
   );
   assert.equal((await runs()).length, 1);
   first.node.engine.exit(first.id, 0);

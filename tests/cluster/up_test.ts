@@ -66,7 +66,10 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
   });
   await t.step("a second file leaves the services and the stored files of the first", async () => {
     await write({ extra: server("extra:1") }, "extra.yaml");
-    assert.match(await cli("-f extra.yaml up"), /warning: these files lack web, store, mail/);
+    assert.match(
+      await cli("-f extra.yaml up"),
+      /warning: these Compose files do not define web, store, mail/,
+    );
     const { project } = await clientOf(node, AppService).getProject({ application: "shop" });
     assert.deepEqual(project!.files.map(({ path }) => path), ["compose.yaml"]);
     assert.deepEqual(project!.missing, ["the Compose file extra.yaml"]);
@@ -89,7 +92,7 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
     engine.exit((await containers()).find(({ image }) => image === "job:1")!.id, 3);
     await until(
       "the rollout fails",
-      async () => /"job": it ended with exit code 3/.test(await cli("apps shop")),
+      async () => /"job": it exited with code 3/.test(await cli("apps shop")),
     );
   });
   await t.step("down spares other profiles, unless it is given only the project's name", async () => {

@@ -89,7 +89,10 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
   await step("only rm deletes covered files, and volume remove then releases the folder", async () => {
     const { cli, cwd, sh } = hidden;
     await until("it is covered again", async () => await sh("cat data/rows") === "old");
-    assert.match(await cli(`volume remove ${cwd}`, 1), /it is the covered folder .*delete its files there/);
+    assert.match(
+      await cli(`volume remove ${cwd}`, 1),
+      /it is the managed directory .*delete its files there/,
+    );
     await Array.fromAsync(releaseCovers(dataDir));
     await until(
       "it has no home",

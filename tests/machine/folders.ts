@@ -100,7 +100,7 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
 
   await step(t, "the package cannot be removed, and the node cannot leave", async () => {
     for (const command of ["dpkg --purge hypercore", "hypercore node leave"]) {
-      await assert.rejects(machine.run(command), /has covered folders: .*--to-docker/);
+      await assert.rejects(machine.run(command), /has managed directories: .*--to-docker/);
     }
     await machine.run("systemctl is-active hypercore");
   });

@@ -152,7 +152,7 @@ export class SmallSite {
       "the machine takes the workload",
       () =>
         this.cli(...args).then(() => true, (error) => {
-          if (!/vm: .*(did not answer|has not answered)/.test(error.message)) throw error;
+          if (!/vm: .*(did not respond|has not responded)/.test(error.message)) throw error;
         }),
     );
   }

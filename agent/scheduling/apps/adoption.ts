@@ -68,7 +68,7 @@ export class Adoption {
     const request = (await requests.find(id))?.request;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
-    if (request === undefined) throw refuse("its node does not answer");
+    if (request === undefined) throw refuse("its node does not respond");
     checkHostRole(request, client);
     const reason = this.#refusal(id, request);
     if (reason !== undefined) throw refuse(reason);

@@ -311,7 +311,7 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(action, "precondition", problem);
     };
     checkOrphans([]);
-    const warning = `these files lack ${
+    const warning = `these Compose files do not define ${
       orphans.join(", ")
     }; such services stay until you add --remove-orphans`;
     const stored = () => this.#options.store.content(baseOf(current)!.project);
@@ -652,7 +652,7 @@ export class AppChanges {
       await store.putHostnames(name, this.#inheritedNames(name));
       await store.putFolders(name, this.#foldersAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {
-        throw refusal(action, "already-exists", "clients can have reached it");
+        throw refusal(action, "already-exists", "it may already have served clients");
       }
       await this.#leaveHome(name, { keepsVolumes: !removesVolumes && volumes().length > 0 });
       await store.putRecord(name, {
@@ -1092,7 +1092,8 @@ export class AppChanges {
       : earlierRevision(revisions, { desired, rollout });
     if (found !== undefined && store.hasContents(found)) return found;
     const known = [...new Set(revisions.map(({ value }) => value.number))].join(", ");
-    const policy = `the cluster keeps the last ${MAX_REVISIONS}, and fewer if it lacks room`;
+    const policy =
+      `the cluster keeps the last ${MAX_REVISIONS}, and fewer if its storage for revisions is full`;
     const advice = "deploy the earlier files again";
     if (found !== undefined) {
       throw refusal(

@@ -102,7 +102,7 @@ export class AppFolders {
     const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
     const volumes = [...kept, ...given.volumes];
     if (volumes.length + given.excluded.length > MAX_FOLDERS) {
-      throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
+      throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} bind mounts`);
     }
     return create(AppFoldersSchema, { ...before, excluded: given.excluded, volumes });
   }
@@ -151,7 +151,7 @@ function checkFolder(
     throw refusal(
       action,
       "invalid",
-      `the folder "${path.slice(0, 256)}" needs a normalized path, and a volume of the application`,
+      `the directory "${path.slice(0, 256)}" needs a normalized path, and a volume of the application`,
     );
   }
   const other = before.volumes.find((each) => overlaps(each.path, path));
@@ -159,6 +159,6 @@ function checkFolder(
   throw refusal(
     action,
     "precondition",
-    `the folder "${path}" has become the volume ${other.volume} meanwhile; deploy again`,
+    `the directory "${path}" has become the volume ${other.volume} meanwhile; deploy again`,
   );
 }

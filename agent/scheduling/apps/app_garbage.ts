@@ -81,7 +81,10 @@ export class AppGarbage {
     options.store.watchRemovals((name, removed) => {
       // In order, because the contents of a revision are needed only once it is back.
       this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
-        options.log.error("cannot restore a needed record", { key: removed.key, reason: reasonOf(error) })
+        options.log.error("cannot restore a deleted record that an application still needs", {
+          key: removed.key,
+          reason: reasonOf(error),
+        })
       );
     });
   }
@@ -146,7 +149,7 @@ export class AppGarbage {
       for (const quota of EVICTED_QUOTAS) check(quota);
     }
     const warning =
-      `the cluster lacks room for this change, so old revisions of applications are removed (${removed}); ` +
+      `the cluster's storage for revisions is too full for this change, so old revisions of applications are removed (${removed}); ` +
       'see "hypercore check"';
     const kept = stack.move();
     return { warnings: removed > 0 ? [warning] : [], [Symbol.dispose]: () => kept.dispose() };
@@ -161,7 +164,9 @@ export class AppGarbage {
       result = await this.#evictOnce(search.isDryRun ? { lack, removed: 0 } : result, { ...search, spared });
     }
     const count = search.isDryRun ? 0 : result.removed;
-    if (count > 0) this.#options.log.info("removed old revisions to make room", { count });
+    if (count > 0) {
+      this.#options.log.info("removed old revisions, because the storage for revisions was full", { count });
+    }
     return result;
   }
 

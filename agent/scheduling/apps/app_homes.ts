@@ -54,7 +54,7 @@ export class AppHomes {
     return home.groups.filter(({ isAway, isCovered }) => isAway && !isCovered).map((group) => {
       const wayBack = `"hypercore move ${application}/${group.name} --to ${home.node}"`;
       const time = homes.isMovedAway({ home, group }) ? `with ${wayBack}` : returnText(group, wayBack);
-      return `${group.name} returns to its home ${home.node} ${time}`;
+      return `${group.name} moves back to its home node ${home.node} ${time}`;
     });
   }
 
@@ -100,25 +100,26 @@ export class AppHomes {
     if (holder === undefined) return `its volume ${volume} no longer exists`;
     const place = `its files are on ${holder.nodeName}`;
     if (home.isLost) {
-      return `${home.node} is lost, and ${place}; for a new home, run "hypercore checkout ${home.application} FOLDER" as root on a node`;
+      return `${home.node} is lost, and ${place}; to choose a new home node, run "hypercore checkout ${home.application} DIR" as root on a node`;
     }
     const isDown = core.unreachable([home.nodeId]).length > 0;
     if (holder.nodeId === home.nodeId) {
       if (isDown) return `${home.node} is unreachable`;
-      return problem || (this.#options.isCutOff?.(path, home) ? "the path does not lead to its volume" : "");
+      return problem ||
+        (this.#options.isCutOff?.(path, home) ? "its volume is not mounted at that path" : "");
     }
     const group = home.groups.find(({ volumes }) => volumes.includes(volume));
     const wayBack = this.#wayBack(volume, home);
     if (group !== undefined && volumeRecords.homes.isMovedAway({ home, group })) {
-      return `${place} after a move, and return with ${wayBack}`;
+      return `${place} after a move, and come back with ${wayBack}`;
     }
-    return `${place}, and return ${isDown ? `after ${home.node} is back` : returnText(group, wayBack)}`;
+    return `${place}, and come back ${isDown ? `after ${home.node} is back` : returnText(group, wayBack)}`;
   }
 
   #wayBack(volume: string, { application, node }: Home): string {
     const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
     return service === undefined
-      ? `"hypercore checkout ${application} FOLDER" as root on ${node}`
+      ? `"hypercore checkout ${application} DIR" as root on ${node}`
       : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
   }
 }

@@ -112,7 +112,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       context,
     ) {
       if (application === undefined) {
-        throw new RuntimeError("invalid", "Cannot deploy: there is no application");
+        throw new RuntimeError("invalid", "Cannot deploy: the request contains no application");
       }
       if (application.sources === undefined) refuseSharedVolumes(application, homes);
       const isDryRun = dryRun || onlyConverts;
@@ -225,7 +225,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       yield* follow(application, change, context, { named: services });
     },
     run({ application, temporary, detached }, context) {
-      if (application === undefined) throw new RuntimeError("invalid", "Cannot run: there is no application");
+      if (application === undefined) {
+        throw new RuntimeError("invalid", "Cannot run: the request contains no application");
+      }
       return jobs.run(application, { ...optionsOf(context), isTemporary: temporary, isDetached: detached });
     },
     async *update({ id, imageRef }, context) {
@@ -301,7 +303,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       }));
       if (application === "" || applications.length > 0) return { applications };
       const name = application.slice(0, 64);
-      throw new RuntimeError("not-found", `Cannot find application "${name}": none has this name`);
+      throw new RuntimeError("not-found", `Cannot find application "${name}": no application has this name`);
     },
   };
 }

@@ -225,7 +225,7 @@ export function keptText(
   } is left running, because it may have changed its data`;
   if (complete === "") return kept;
   const number = numberOf(complete);
-  return `${kept}; anything else returns to revision ${number}. Deploy again, or run "hypercore rollback ${application} ${number}", ` +
+  return `${kept}; the other services are rolled back to revision ${number}. Deploy again, or run "hypercore rollback ${application} ${number}", ` +
     "which starts the old version on the data as it is then";
 }
 

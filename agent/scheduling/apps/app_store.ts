@@ -358,7 +358,7 @@ export class AppStore
       onInvalid: (error) => {
         if (this.#reported.has(record)) return;
         this.#reported.add(record);
-        this.#log?.warn("refusing the invalid routes of an application", { name, reason: reasonOf(error) });
+        this.#log?.warn("ignoring the invalid routes of an application", { name, reason: reasonOf(error) });
       },
     });
     if (!isComplete) return { ...rules, isIncomplete: true };

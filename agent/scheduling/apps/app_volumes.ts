@@ -127,7 +127,7 @@ export class AppVolumes {
  */
 function reasonByName(application: string, volume: string): string | undefined {
   if (!isNamedAfter(application, volume)) return `its name does not begin with ${application}_`;
-  if (isFolderVolume(volume, application)) return "it takes the place of a folder";
+  if (isFolderVolume(volume, application)) return "it holds the data of one of the project's directories";
 }
 
 /** Returns a service or, if it is global, its form on each of its nodes. */

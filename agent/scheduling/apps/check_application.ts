@@ -254,7 +254,7 @@ function checkGlobal({ template, replicas }: Service, services: readonly Service
       requestedVolumes(other).find((each) => requestedVolumes(template!).includes(each));
     if (isGlobal || volume === undefined) continue;
     throw new Error(
-      `it has a volume "${volume}" on each node, which "${name}" cannot share; mount a folder of the nodes in both`,
+      `it has a volume "${volume}" on each node, which "${name}" cannot share; give both services a bind mount instead`,
     );
   }
 }
@@ -271,7 +271,10 @@ function checkContents(contents: readonly Content[], refuse: (reason: string) =>
 
 /** Returns the error for an unknown application. */
 export function notFound(name: string): RuntimeError {
-  return new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
+  return new RuntimeError(
+    "not-found",
+    `Cannot find application "${name.slice(0, 64)}": no application has this name`,
+  );
 }
 
 /** Returns the error for a revision that another record names. Records arrive in any order. */

@@ -69,7 +69,7 @@ export function orphanProblem(
     updated.includes(name) && !deployed.includes(name) && !isDisabled
   );
   for (const orphan of services.filter(({ name }) => orphans.includes(name))) {
-    const advice = `--remove-orphans removes "${orphan.name}", which these files lack`;
+    const advice = `--remove-orphans removes "${orphan.name}", which these Compose files do not define`;
     for (const service of added) {
       const data = commonFolder(writtenData(service.template!), writtenData(orphan.template!)) ??
         (sharesMounts([service.name, orphan.name], sharedData) ? "the same files" : undefined);

@@ -311,7 +311,7 @@ export class Preflight {
       !isGlobal && pinnedFolders(template!).length > 0 && (slot === 1 || !template!.onePerNode)
     );
     for (const { eligibility } of pinned) {
-      for (const { id } of others) eligibility.refuse(id, "its folders were written on another node");
+      for (const { id } of others) eligibility.refuse(id, "the data of its bind mounts is on another node");
     }
     return Object.fromEntries(pinned.map(({ id }) => [id, nodeId]));
   }

@@ -129,7 +129,7 @@ export class Restarts {
     if (record === undefined) throw notFound(application);
     if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
     if (outcomeOf(application, record.revision, store) === undefined) {
-      throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends");
+      throw refusal(action, "precondition", "it is rolling out; wait until the rollout has finished");
     }
     const key = store.rollout(application)?.value.serving;
     if (!key) {

@@ -43,7 +43,11 @@ export class Suspensions {
     const record = store.record(name);
     if (record === undefined) throw notFound(name);
     if (outcomeOf(name, record.revision, store) === undefined) {
-      throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends, or remove it");
+      throw refusal(
+        action,
+        "precondition",
+        "it is rolling out; wait until the rollout has finished, or remove it",
+      );
     }
     const revision = store.rollout(name)?.value.serving || record.revision;
     const all = store.revision(name, revision)?.services.map(({ service }) => service!);

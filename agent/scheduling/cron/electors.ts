@@ -101,7 +101,7 @@ export class Electors {
       const request = { scheduleId, dueMs: BigInt(dueMs) };
       return await network.client(RunVoteService, id).vote(request, { timeoutMs: VOTE_MS });
     } catch (error) {
-      log.debug("a member does not vote about a scheduled run", { id, reason: reasonOf(error) });
+      log.debug("a member has not voted on who starts a scheduled run", { id, reason: reasonOf(error) });
     }
   }
 }

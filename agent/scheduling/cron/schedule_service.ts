@@ -74,7 +74,7 @@ async function createSchedule(
 /** Throws `invalid` if a request has settings that a scheduled job cannot have, such as the restart policy `always`. */
 function checkRequest({ restart, domains, ttlSeconds, dryRun, requestId, job }: VmSpawnRequest): void {
   if (restart === "always" || restart === "unless-stopped") {
-    throw invalid("restart", restart, "a scheduled job must end");
+    throw invalid("restart", restart, "a scheduled job must exit by itself");
   }
   if (domains.length > 0) throw invalid("domains", domains[0], "a schedule has a new workload for each run");
   if (ttlSeconds !== 0) {

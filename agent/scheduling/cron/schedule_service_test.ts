@@ -24,7 +24,7 @@ Deno.test("rule 8: the number of schedules is limited, and requests that cannot 
   for (
     const [cron, fields, message] of [
       ["0 0 31 2 *", {}, /never due/],
-      ["@daily", { restart: "always" }, /a scheduled job must end/],
+      ["@daily", { restart: "always" }, /a scheduled job must exit by itself/],
       ["@daily", { domains: ["a.example.org"] }, /new workload for each run/],
       ["@daily", { ttlSeconds: 60 }, /remove failed runs before they are reported/],
       ["@daily", { requestId: "x" }, /a dry run, a request id/],

@@ -147,7 +147,12 @@ export class Scheduler implements Disposable {
   #begin(id: string, work: () => Promise<void>): number {
     const { signal, log } = this.#options;
     const done = work().catch((error) => {
-      if (!signal.aborted) log.error("cannot decide about a scheduled run", { id, reason: reasonOf(error) });
+      if (!signal.aborted) {
+        log.error("cannot agree with the other nodes on who starts a scheduled run", {
+          id,
+          reason: reasonOf(error),
+        });
+      }
     });
     this.#busy.set(id, done.finally(() => this.#busy.delete(id)));
     return RETRY_MS;
@@ -188,7 +193,7 @@ export class Scheduler implements Disposable {
   /** Returns why a run would overlap with the previous one; empty if it would not. */
   #overlap(id: string): string {
     const previous = this.#runs(id).find(({ isLive, workload }) => isLive && !hasEnded(workload));
-    if (previous !== undefined) return `run ${previous.workload.id} has not ended`;
+    if (previous !== undefined) return `run ${previous.workload.id} has not finished`;
     const last = this.#options.schedules.lastRun(id);
     return last?.isStarting && !this.#isLost(last) ? "the previous run is still being started" : "";
   }

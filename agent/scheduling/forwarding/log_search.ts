@@ -102,7 +102,7 @@ export class LogSearch {
           isLost
             ? `Cannot follow the log of workload "${id}": its node is unreachable, ` +
               "and no other node runs the workload"
-            : `Cannot follow the log of workload "${id}": it has ended on its node, ` +
+            : `Cannot follow the log of workload "${id}": it has exited on its node, ` +
               "and no other node runs the workload yet",
         );
       }

@@ -21,7 +21,7 @@ export async function* forwardPort(
 ): AsyncGenerator<{ data: Uint8Array }> {
   const action = `Cannot reach port ${port} of workload "${id}"`;
   if (port < 1 || port > 65_535) throw new RuntimeError("invalid", `${action}: a port is 1 to 65535`);
-  if (!host) throw new RuntimeError("precondition", `${action}: it does not run, or has no address`);
+  if (!host) throw new RuntimeError("precondition", `${action}: it is not running, or has no address`);
   try {
     using connection = await connectTcp({ hostname: host, port, signal });
     connection.setNoDelay(true);

@@ -76,7 +76,7 @@ export class QueryAnswers {
     if (this.inWork >= MAX_QUERIES_IN_WORK) return void this.dropped++;
     this.inWork++;
     this.#work(query).catch((error) => {
-      this.#options.log.error("cannot answer a query", {
+      this.#options.log.error("cannot respond to a gossip query", {
         error: error instanceof Error ? error.stack : String(error),
       });
     }).finally(() => this.inWork--);
@@ -112,7 +112,7 @@ export class QueryAnswers {
       case ClusterEvent.ERROR:
         return Promise.resolve(undefined);
       default:
-        return Promise.reject(new Error(`Cannot answer query "${Number(message.event)}": unknown kind`));
+        return Promise.reject(new Error(`Cannot respond to query "${Number(message.event)}": unknown kind`));
     }
   }
 
@@ -171,6 +171,8 @@ export class QueryAnswers {
 }
 
 function required<T>(value: T | undefined): T {
-  if (value === undefined) throw new Error("Cannot answer the query: its content does not match its kind");
+  if (value === undefined) {
+    throw new Error("Cannot respond to the query: its content does not match its kind");
+  }
   return value;
 }

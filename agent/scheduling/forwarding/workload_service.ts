@@ -280,7 +280,10 @@ function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
 
 function textField(field: string, text: string): string | undefined {
   if (text.length > MAX_EXEC_FIELD || text.includes("\0")) {
-    throw new RuntimeError("invalid", `Cannot accept ${field}: it is too long, or it holds a NUL`);
+    throw new RuntimeError(
+      "invalid",
+      `Cannot accept ${field}: it is too long, or it contains a NUL character`,
+    );
   }
   return text === "" ? undefined : text;
 }

@@ -211,9 +211,11 @@ export class ClusterMoves {
   node(node: string): TargetNode {
     const { id, name, life, kind } = this.#options.view.node(node);
     if (life !== "live") return { id, name, refusal: "is unreachable" };
-    return kind === "hypercore"
-      ? { id, name }
-      : { id, name, refusal: "runs the original Hypercore or plain Serf, and cannot take part in a move" };
+    return kind === "hypercore" ? { id, name } : {
+      id,
+      name,
+      refusal: "runs the upstream Go version of Hypercore or plain Serf, and cannot take part in a move",
+    };
   }
 
   /** Returns the generation of a workload's instance on its node; undefined if that instance has ended or is being stopped. */
@@ -520,11 +522,11 @@ function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedIns
   const written = sourceRequest?.replica ? dataPaths(sourceRequest) : [];
   if (written.length > 0) {
     return `its data in ${written.join(", ")} is unprotected, and only on node "${nodeName}"; ` +
-      `it can move after "hypercore up --copies 2" or "--backup every=1h", as root in the project's folder there`;
+      `it can move after "hypercore up --copies 2" or "--backup every=1h", as root in the project's directory there`;
   }
   const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
   return folder &&
-    `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
+    `its data is in the directory "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
 }
 
 function companionsOf(companions: readonly Moved[] = []): Companion[] {
@@ -534,7 +536,7 @@ function companionsOf(companions: readonly Moved[] = []): Companion[] {
 /** Returns why the process of an instance has ended. */
 function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
   return reason || exitReason ||
-    (exitCode === undefined ? `it is ${status}` : `it ended with exit code ${exitCode}`);
+    (exitCode === undefined ? `it is ${status}` : `it exited with code ${exitCode}`);
 }
 
 /** Returns the error of a move that has failed. */

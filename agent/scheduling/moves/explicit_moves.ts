@@ -18,8 +18,8 @@ export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesO
     if (found === undefined) return yield* mover.move(idOrName, options);
     const { home, group } = found;
     const detail = group.isCovered
-      ? `its folders on ${home.node} fail until it is moved back`
-      : `it stays away from its home ${home.node} until it is moved back` +
+      ? `its managed directories on ${home.node} are unavailable until it is moved back`
+      : `it stays away from its home node ${home.node} until it is moved back` +
         (group.volumes.length === 0 ? " or replaced" : "");
     let isAway = homes.isMovedAway(found);
     // First, or the home would count the departure as its failure.

@@ -73,7 +73,7 @@ export class Failback implements AsyncDisposable {
       this.#repeat(() => this.#reviewAll(), "cannot record a failback"),
       this.#repeat(
         () => takeIdleVolumes(this.#options, this.#closing.signal),
-        "cannot take over volumes for a new home",
+        "cannot take over volumes for a new home node",
       ),
     ]);
   }
@@ -178,7 +178,7 @@ export class Failback implements AsyncDisposable {
     const { mover, note } = this.#options;
     const awaited = await changeOf(home.application, this.#options);
     if (awaited !== undefined) return awaited;
-    note(`replica "${group.name}" moves to node "${home.node}", the home of "${home.application}"`);
+    note(`replica "${group.name}" moves to node "${home.node}", the home node of "${home.application}"`);
     await Array.fromAsync(mover.move(workload.id, { to: home.nodeId, signal: this.#closing.signal }));
     return "";
   }

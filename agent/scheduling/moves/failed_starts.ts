@@ -140,7 +140,10 @@ export class FailedStarts implements AsyncDisposable {
     if (this.#attempts.has(id)) return;
     const done: Promise<void> = work()
       .catch((error) =>
-        this.#options.log.warn("cannot pass a volume on", { volume: name, reason: reasonOf(error) })
+        this.#options.log.warn(
+          "cannot hand a volume over to another node after its workload failed to start",
+          { volume: name, reason: reasonOf(error) },
+        )
       )
       .finally(() => this.#attempts.set(id, { done, untilMs: performance.now() + RETRY_MS }));
     this.#attempts.set(id, { done, untilMs: Infinity });

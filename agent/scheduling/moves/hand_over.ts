@@ -50,7 +50,7 @@ export async function handOver(options: HandOverOptions): Promise<void> {
   while (!await endsWithin(moved, POLL_MS)) {
     if (!isLate() && openNodes(options).length > 0) continue;
     const reason = isLate() ? "the time is up" : "no other node accepts workloads";
-    log.warn("the hand-over of workloads ends early", { reason });
+    log.warn("stopped handing workloads over to other nodes before all were moved", { reason });
     cancel.abort(new Error(`Cannot hand over the workload: ${reason}`));
     await endsWithin(moved, CANCEL_MS);
     return;

@@ -43,7 +43,7 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
       if (home?.nodeId !== to || names.length === 0) return { awaited: "both nodes have the same records" };
       const awaited = await changeOf(home.application, options) ?? workOn(names, options);
       if (awaited !== undefined) return { awaited };
-      note(`volume "${volume}" moves to node "${home.node}", the home of "${home.application}"`);
+      note(`volume "${volume}" moves to node "${home.node}", the home node of "${home.application}"`);
       // A group with a stopped replica does not move. That stays stopped, and gets a new container at its start.
       for (const { id } of usersOf(names, options).filter(isStoppedReplica)) await manager.stop(id);
       const [user] = usersOf(names, options);
@@ -69,8 +69,8 @@ export async function changeOf(
 ): Promise<string | undefined> {
   // Not kept, because a long move would then refuse all deploys.
   for (const key of [`app/${application}`, `app-copy/${application}`]) {
-    const lock = await locks.take(key, "its return to its home");
-    if (lock.kind === "held") return "its deploy or restore has ended";
+    const lock = await locks.take(key, "its failback to its home node");
+    if (lock.kind === "held") return "its deploy or restore has finished";
     await lock.release(lock.changedOn);
   }
   const record = apps.record(application);
@@ -78,7 +78,7 @@ export async function changeOf(
   if (record === undefined) return undefined;
   const isChanging = record.isRemoving || rollout?.revision !== record.revision ||
     rollout.phase === "rolling";
-  return isChanging ? "its rollout has ended" : undefined;
+  return isChanging ? "its rollout has finished" : undefined;
 }
 
 /** Like {@linkcode changeOf}, for this node's work with some volumes. */
@@ -88,9 +88,9 @@ function workOn(names: readonly string[], options: HomeServiceOptions): string |
   const work = operations.list().find(({ volume, kind }) =>
     names.includes(volume) && !BACKGROUND_WORK.includes(kind)
   );
-  if (work !== undefined) return `its ${work.kind} has ended`;
-  if (names.some((name) => copies.reserved.has(name))) return "its restore or conversion has ended";
-  if (users.some(({ spec }) => spec.job)) return "its job has ended";
+  if (work !== undefined) return `its ${work.kind} has finished`;
+  if (names.some((name) => copies.reserved.has(name))) return "its restore or conversion has finished";
+  if (users.some(({ spec }) => spec.job)) return "its job has finished";
   // Until then, its application would start a removed replica again.
   const isNoted = ({ id, spec }: Workload) =>
     apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id);

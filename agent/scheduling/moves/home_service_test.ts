@@ -33,7 +33,7 @@ Deno.test("a holder sends volumes only to their home, and not during other work"
     const context = fake<HandlerContext>({ values: createContextValues().set(CALLER, fake({ nodeId })) });
     return (await service.sendHome(create(SendHomeRequestSchema, { volume: volumes[0] }), context)).awaited;
   };
-  assert.equal(await ask(), "its rollout has ended");
+  assert.equal(await ask(), "its rollout has finished");
   rollout.phase = "done";
   for (const kind of ["backup", "restore"] as const) {
     using _work = operations.begin("blog_db", { kind });

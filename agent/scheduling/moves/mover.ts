@@ -368,7 +368,7 @@ class GroupMove {
     const failure = await this.#follow(companions, node.id);
     // The old node needs its instances to continue, see stranded_workloads.ts.
     if (failure !== undefined && !await this.#cluster.hasAny(node.id, all)) {
-      const hint = `"hypercore apps" shows where its group continues`;
+      const hint = `"hypercore apps" shows where the services are running now`;
       throw refusal(id, "unavailable", `node "${node.name}" has failed meanwhile: ${failure}; ${hint}`);
     }
     yield { id, step: "stopping", node: nodeName };

@@ -125,7 +125,7 @@ export function refusal(id: string, reason: string): RuntimeError {
 }
 
 function silence(id: string): RuntimeError {
-  const reason = `the node that has it has not answered for ${SILENCE_MS / 1_000} s`;
+  const reason = `the node that has it has not responded for ${SILENCE_MS / 1_000} s`;
   const hint = "check the load of both nodes and the link between them";
   return new RuntimeError("unavailable", `Cannot move workload "${id}" to this node: ${reason}; ${hint}`);
 }

@@ -46,7 +46,7 @@ Deno.test("a hold is lost 12 s after the newest answered renewal was sent", asyn
   await time.tick(1);
   assert.match(
     hold.signal.reason.message,
-    /"db" to this node: the node that has it has not answered for 12 s/,
+    /"db" to this node: the node that has it has not responded for 12 s/,
   );
 });
 

@@ -76,7 +76,10 @@ export class StrandedWorkloads implements AsyncDisposable {
           const reason = reasonOf(error);
           if (reason === known.reason || signal.aborted) return;
           known.reason = reason;
-          log.warn("cannot start a workload after its interrupted move yet", { id: members[0].id, reason });
+          log.warn("cannot start a workload after its interrupted move, will retry", {
+            id: members[0].id,
+            reason,
+          });
         }).finally(() => known.step = undefined);
       }
     }

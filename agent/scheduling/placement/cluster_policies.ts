@@ -89,7 +89,10 @@ export class ClusterPolicies {
     let nodes: Candidate[] | undefined;
     return async (request, id) => {
       const chosen = await gate.choose(request).catch((error) =>
-        void log.warn("a forecast ignores the policy of a workload", { id, reason: reasonOf(error) })
+        void log.warn("cannot apply a workload's policy to the failover forecast", {
+          id,
+          reason: reasonOf(error),
+        })
       );
       const policy = gate.effective(chosen?.own);
       return policy && (() => {

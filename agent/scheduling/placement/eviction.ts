@@ -76,7 +76,7 @@ export class Evictions {
   async syncRoutes(to: string): Promise<void> {
     const { nodeId, states, manager, discovery } = this.#options;
     if (to !== nodeId && !await states.refresh(to)) {
-      throw new RuntimeError("unavailable", `Cannot route to node "${to.slice(0, 64)}": it does not answer`);
+      throw new RuntimeError("unavailable", `Cannot route to node "${to.slice(0, 64)}": it does not respond`);
     }
     await Promise.all([manager.syncRoutes(), discovery.settled()]);
   }
@@ -105,7 +105,7 @@ export class Evictions {
         signal,
       });
       if (refusal !== undefined && !endsAnyway()) {
-        throw new RuntimeError("precondition", `Cannot end this instance of workload "${id}": ${refusal}`);
+        throw new RuntimeError("precondition", `Cannot stop this instance of workload "${id}": ${refusal}`);
       }
     }
     stop();
@@ -148,7 +148,10 @@ export class Evictions {
 
   #noAnswer(nodeIds: string[], error: unknown): NoAnswer {
     const { core, log } = this.#options;
-    log.debug("a question before an eviction has failed", { node: nodeIds[0], reason: reasonOf(error) });
+    log.debug("cannot ask another node whether this instance of a workload may be stopped", {
+      node: nodeIds[0],
+      reason: reasonOf(error),
+    });
     return core.unreachable(nodeIds).length > 0 ? "down" : "silent";
   }
 }

@@ -55,7 +55,7 @@ Deno.test("an instance ends in favor of one on another node only if that node an
     log: silentLog,
   }));
   const evict = () => time.run(evictions.evict({ id: "web", generation: 2n, remainingNodeId: "n2" }));
-  await assert.rejects(evict(), /does not answer/);
+  await assert.rejects(evict(), /does not respond/);
   assert.deepEqual([stops, evictions.presenceOf("web")], [0, "serving"]);
   answers = true;
   assert.deepEqual([await evict(), stops], [true, 1]);

@@ -67,7 +67,7 @@ export class Fitness implements GroupFitness {
     }
     const hasRoom = needs.milliCpus <= room.milliCpus && needs.memoryBytes <= room.memoryBytes;
     const refusal = answer.verdicts.find(({ refusal }) => refusal !== "")?.refusal ?? lack ??
-      (hasRoom ? undefined : "it has no room for all services that share the volumes");
+      (hasRoom ? undefined : "it has no capacity for all services that share the volumes");
     return { refusal, needs, room };
   }
 

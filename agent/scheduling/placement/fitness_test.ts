@@ -30,5 +30,5 @@ Deno.test("a node is fit only with the devices, files and room of a whole group"
   assert.equal(await verdict(mounting("/srv/copied"), mounting("/srv/empty"), { cores: 5 }), "fit");
   assert.equal(await verdict({}, mounting("/srv/media")), "it has no files at /srv/media");
   assert.match(await verdict({}, { devices: ["/dev/dri"] }), /Cannot use device "\/dev\/dri"/);
-  assert.match(await verdict({ cores: 5 }, { cores: 5 }), /no room for all services/);
+  assert.match(await verdict({ cores: 5 }, { cores: 5 }), /no capacity for all services/);
 });

@@ -72,7 +72,7 @@ export function chooseByFolders<N extends NodeAttributes>(
   if (homes.length > 0) {
     const nodes = new Map(homes.map(({ nodeId, nodeName }) => [nodeId, `"${nodeName}"`]));
     const folder = commonFolder(paths, homes.flatMap((home) => home.paths)) ?? paths[0];
-    const place = `the data of folder "${folder}" is on ${[...nodes.values()].join(" and ")}`;
+    const place = `the data of directory "${folder}" is on ${[...nodes.values()].join(" and ")}`;
     const allowed = candidates.filter(({ id }) => nodes.has(id));
     if (nodes.size > 1) {
       throw refusal(`${place}; choose one with ${nodeSetting(request)}`);

@@ -305,7 +305,7 @@ export class OfferRanking {
     const byReason = new Map<string, string[]>();
     for (const { id, name } of candidates.toSorted((a, b) => a.name < b.name ? -1 : 1)) {
       const isSilent = this.#asked.has(id) && !this.#offers.has(id);
-      const reason = this.#refusals.get(id) ?? (isSilent ? "did not answer" : "was not asked");
+      const reason = this.#refusals.get(id) ?? (isSilent ? "did not respond" : "was not asked");
       byReason.set(reason, [...byReason.get(reason) ?? [], name]);
     }
     let listed = 0;

@@ -228,7 +228,7 @@ Deno.test("rule 6e: the error lists refusals and unresponsive nodes", () => {
   placing.ask();
   placing.refused("a", "no memory is left");
   assert.deepEqual(placing.silent(), ["b"]);
-  assert.match(placing.error().message, /name-a: no memory is left; name-b: did not answer/);
+  assert.match(placing.error().message, /name-a: no memory is left; name-b: did not respond/);
   assert.match(placement([]).error().message, /there is no node/);
 });
 

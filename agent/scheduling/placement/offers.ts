@@ -188,9 +188,9 @@ function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut
 
 function readAnswer(member: ClusterMember, payload: Uint8Array): OfferAnswer {
   const message = decodeClusterMessage(payload);
-  if (message instanceof Error) return { kind: "refusal", member, reason: "its answer cannot be read" };
+  if (message instanceof Error) return { kind: "refusal", member, reason: "its response cannot be read" };
   const response = message.event === ClusterEvent.SPAWN ? unwrap(message, VmSpawnResponseSchema) : undefined;
   if (response !== undefined) return { kind: "offer", member, offer: response.offer };
   const refusal = message.event === ClusterEvent.ERROR ? unwrap(message, ErrorResponseSchema) : undefined;
-  return { kind: "refusal", member, reason: refusal?.error || "its answer cannot be read" };
+  return { kind: "refusal", member, reason: refusal?.error || "its response cannot be read" };
 }

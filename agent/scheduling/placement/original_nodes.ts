@@ -88,9 +88,9 @@ function versionOf({ imageRef, imageDigest }: VmSpawnRequest): string {
 }
 
 function refusalOf(message: ReturnType<typeof decodeClusterMessage> | undefined): string {
-  if (message === undefined) return "it did not answer";
+  if (message === undefined) return "it did not respond";
   const refusal = !(message instanceof Error) && message.event === ClusterEvent.ERROR
     ? unwrap(message, ErrorResponseSchema)
     : undefined;
-  return refusal?.error || "its answer cannot be read";
+  return refusal?.error || "its response cannot be read";
 }

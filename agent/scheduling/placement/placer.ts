@@ -141,7 +141,7 @@ export class Placer {
     const { uniqueness, images, imageRecords, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
-    if (given.homeTie !== undefined) throw invalid("home_tie", "", "only applications have a home");
+    if (given.homeTie !== undefined) throw invalid("home_tie", "", "only applications have a home node");
     if (given.job?.application) {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }

@@ -77,7 +77,7 @@ Deno.test("nodes without a response are asked again with longer timeouts", async
     assert.deepEqual(waits, [OFFER_WAIT_MS, ...ASK_AGAIN_MS].slice(0, heard));
   }
   const { placer, waits } = scene(Infinity);
-  await assert.rejects(placer.choose(REQUEST), /name-other: did not answer; name-self: no memory is left/);
+  await assert.rejects(placer.choose(REQUEST), /name-other: did not respond; name-self: no memory is left/);
   assert.equal(waits.length, 1 + ASK_AGAIN_MS.length);
 });
 

@@ -141,7 +141,7 @@ export class Uniqueness {
       if (value !== baseUrl && !coversDomain(`*.${baseUrl}`, value)) continue;
       throw new RuntimeError(
         "already-exists",
-        `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads answer at ` +
+        `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads are served at ` +
           `<name>.${baseUrl}; use a name instead, or change the setting cluster-base-url`,
       );
     }
@@ -178,7 +178,7 @@ export class Uniqueness {
       isEnding: now.workload.status === "stopping" || core.isStopped(now.workload.id),
       where: now.isLive
         ? ""
-        : ` on node "${now.nodeName}", which does not answer: stop it to free the ${address.kind}`,
+        : ` on node "${now.nodeName}", which does not respond: stop it to free the ${address.kind}`,
     };
   }
 

@@ -66,7 +66,9 @@ export class BackupCustody implements AsyncDisposable {
           if (!await this.share(volume)) isDone = false;
         }
       } catch (error) {
-        if (!signal.aborted) log.warn("cannot check where backups are", { reason: reasonOf(error) });
+        if (!signal.aborted) {
+          log.warn("cannot check which nodes store the backups", { reason: reasonOf(error) });
+        }
         isDone = false;
       }
       await nextTick(isDone ? POLL_MS : RETRY_MS, signal);
@@ -94,7 +96,7 @@ export class BackupCustody implements AsyncDisposable {
         return true;
       } catch (error) {
         signal.throwIfAborted();
-        log.warn("cannot copy backups off the node of their volume", {
+        log.warn("cannot copy backups to a node other than the one that has their volume", {
           volume,
           nodeName,
           reason: reasonOf(error),

@@ -250,7 +250,7 @@ export class Backups implements AsyncDisposable {
           this.#running.add(work);
         }
       } catch (error) {
-        if (!signal.aborted) log.warn("cannot plan backups", { reason: reasonOf(error) });
+        if (!signal.aborted) log.warn("cannot determine which backups are due", { reason: reasonOf(error) });
       }
       await nextTick(POLL_MS, signal);
     }

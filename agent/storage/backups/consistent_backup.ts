@@ -306,7 +306,7 @@ class Capture {
 }
 
 function disturbedWarning(name: string): string {
-  return `a program of the machine wrote to volume "${name}" while it was read, so the backup may have only a part of that; repeat it, or ${
+  return `a program on the node wrote to volume "${name}" during the backup, so the backup may have only part of those writes; repeat the backup, or ${
     adviseSnapshots(name)
   }`;
 }

@@ -38,9 +38,10 @@ export interface FolderBackupOptions {
 /** The changes of a plain folder cannot be read within the longest pause. */
 export class PauseTooLong extends RuntimeError {
   constructor(readonly volume: string, options?: ErrorOptions) {
-    const reason = `it is a plain folder, whose changes take too long to read in a pause (the limit is ${
-      MAX_PAUSE_MS / 1000
-    } s)`;
+    const reason =
+      `it is a plain directory, and reading its changes would pause the services for too long (the limit is ${
+        MAX_PAUSE_MS / 1000
+      } s)`;
     super(
       "precondition",
       `Cannot back up volume "${volume}": ${reason}; ${adviseSnapshots(volume)}`,
@@ -213,7 +214,7 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
   };
   for (const source of sources) {
     probe(source).catch((cause) => {
-      const message = `Cannot back up volume "${source.volume}": the node for its backups does not answer`;
+      const message = `Cannot back up volume "${source.volume}": the node for its backups does not respond`;
       lost.abort(new RuntimeError("unavailable", message, { cause }));
     });
   }
@@ -221,7 +222,10 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
 }
 
 function tooEarly(): never {
-  throw new RuntimeError("failed", "Cannot back up volumes: restic has compared the files before the pause");
+  throw new RuntimeError(
+    "failed",
+    "Cannot back up volumes: restic read the files before the services were paused",
+  );
 }
 
 /**

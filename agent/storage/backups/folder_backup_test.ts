@@ -73,7 +73,7 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     const whilePaused = (work: (signal: AbortSignal) => Promise<void>) => (isCut = true, work(signal));
     await assert.rejects(
       backUpFolders([{ ...source, files: cable }], { ...options, whilePaused }),
-      /Cannot back up volume "pg": the node for its backups does not answer/,
+      /Cannot back up volume "pg": the node for its backups does not respond/,
     );
 
     for await (const file of files.list("data")) await files.remove(file);

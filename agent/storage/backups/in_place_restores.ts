@@ -115,7 +115,7 @@ export class InPlaceRestores implements AsyncDisposable {
       (cause) => {
         const mayCommit = round >= (signal.aborted ? STAGED_ROUND : OFFERED_ROUND);
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
-        const message = `Cannot follow the restore to its end (${reasonOf(cause)}): ` +
+        const message = `Cannot report the result of the restore (${reasonOf(cause)}): ` +
           "the nodes complete it for all volumes or for none, which `hypercore apps` will show";
         throw new UndecidedRestore("unavailable", message, { cause });
       },
@@ -260,7 +260,7 @@ export class InPlaceRestores implements AsyncDisposable {
         signal.throwIfAborted();
         if (performance.now() > stallMs) {
           stallMs = Infinity;
-          this.#options.log.warn("a restore is stalled; retrying", { reason: reasonOf(error) });
+          this.#options.log.warn("a restore has stalled, retrying", { reason: reasonOf(error) });
           onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
         }
         const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LONGEST_RETRY_MS });

@@ -263,7 +263,7 @@ function addMetrics(registry: Registry, backups: Backups): void {
   counter("hypercore_backups_failed_total", "Failed backups of this node's volumes", () => counters.failed);
   gauge(
     "hypercore_backup_age_seconds",
-    "Age of the newest backup of the workload for which it is oldest",
+    "Time since the last backup, for the workload that has gone longest without one",
     () => backups.oldestAgeSeconds,
   );
 }

@@ -376,5 +376,5 @@ async function entriesOf(dir: string): Promise<Deno.DirEntry[]> {
 }
 
 function lastLine(text: string): string {
-  return text.trim().split("\n").at(-1) || "it has ended without a message";
+  return text.trim().split("\n").at(-1) || "restic exited without a message";
 }

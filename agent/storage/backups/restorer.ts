@@ -95,11 +95,14 @@ export class Restorer {
     if (isLost) {
       const reason = `its backup of ${
         new Date(Number(backup.atMs)).toISOString()
-      } is damaged; --at takes an earlier one`;
+      } is damaged; choose an earlier one with --at`;
       throw new RuntimeError("precondition", `Cannot restore volume "${volume.name}": ${reason}`);
     }
     if (isExact && Number(backup.atMs) !== atMs) {
-      throw new RuntimeError("not-found", `Cannot restore volume "${volume.name}": that backup is gone`);
+      throw new RuntimeError(
+        "not-found",
+        `Cannot restore volume "${volume.name}": that backup no longer exists`,
+      );
     }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const suspect = async (error: unknown): Promise<never> => {

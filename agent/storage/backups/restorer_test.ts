@@ -47,6 +47,6 @@ Deno.test("no older backup stands in for a chosen one that is gone or damaged", 
     restorerOf([10, 20], [20, 40]).open({ id: "1", name: "pg" }, { ...options, signal });
   assert.equal((await open({ atMs: 30 })).atMs, 20);
   assert.equal((await open({ atMs: 20, isExact: true })).atMs, 20);
-  await assert.rejects(open({ atMs: 30, isExact: true }), /"pg": that backup is gone/);
+  await assert.rejects(open({ atMs: 30, isExact: true }), /"pg": that backup no longer exists/);
   await assert.rejects(open({ atMs: 50 }), /its backup of \S+040Z is damaged/);
 });

@@ -338,7 +338,7 @@ export class VolumeRepositories {
       }
       await repositoryNodes.change(nodeId, { repository, prunedAtMs: nowMs() }, { signal });
     } catch (error) {
-      log.warn("cannot remove unused data of backups", { repository, reason: reasonOf(error) });
+      log.warn("cannot delete the data of expired backups", { repository, reason: reasonOf(error) });
     }
   }
 

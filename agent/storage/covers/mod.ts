@@ -169,7 +169,7 @@ export class Covers implements Feature, CoveringVolumes {
     // An image is shut down when it is unmounted.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
     await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(shutOutShells).catch((error) =>
-      this.#options.log.warn("cannot shut programs out of a replaced volume", {
+      this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
         name,
         reason: reasonOf(error),
       })
@@ -207,7 +207,9 @@ export class Covers implements Feature, CoveringVolumes {
         }
         await this.#publishing.run();
       } catch (error) {
-        this.#options.log.warn("cannot publish the covered folders", { reason: reasonOf(error) });
+        this.#options.log.warn("cannot report the state of the managed directories to the cluster", {
+          reason: reasonOf(error),
+        });
       }
       const isSteady = this.#known.every(({ id }) =>
         this.#reconciler.leased.has(id) && !this.#problems.has(id)
@@ -234,7 +236,7 @@ export class Covers implements Feature, CoveringVolumes {
     const warnings = [
       folder.original !== "" && await originalWarning(folder),
       live?.isUnbindable && !await barsContainers(cover) &&
-      "this kernel cannot keep Docker from mounting covered folders, so start no container of Docker with them",
+      "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
     ];
     return { ...folder, state, warning: warnings.filter(Boolean).join("\n") };
   }
@@ -255,7 +257,7 @@ export class Covers implements Feature, CoveringVolumes {
     const { signal } = this.#closing;
     await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
       if (!signal.aborted) {
-        this.#options.log.warn("cannot inspect a covered folder", { path, reason: reasonOf(error) });
+        this.#options.log.warn("cannot inspect a managed directory", { path, reason: reasonOf(error) });
       }
     });
   }
@@ -311,7 +313,7 @@ export class Covers implements Feature, CoveringVolumes {
   #report({ id, path }: Cover, error: unknown): void {
     const reason = reasonOf(error);
     if (reason !== this.#problems.get(id)) {
-      this.#options.log.warn("a covered folder is not live", { path, reason });
+      this.#options.log.warn("a managed directory is unavailable", { path, reason });
     }
     this.#problems.set(id, reason);
   }
@@ -323,5 +325,5 @@ async function originalWarning(
 ): Promise<string | undefined> {
   const programs = await programsIn(original);
   if (programs.length === 0) return undefined;
-  return `the original of ${path} is still used by ${programs.join(", ")}; restart that`;
+  return `the old directory of ${path} is still used by ${programs.join(", ")}; restart those programs`;
 }

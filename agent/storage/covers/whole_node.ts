@@ -14,7 +14,7 @@ export async function coversObstacle(dataDir: string): Promise<string | undefine
   const taken = (await new CoverStore(dataDir).list()).filter(({ isTaken, original }) => isTaken || original);
   if (taken.length === 0) return undefined;
   const paths = taken.map((cover) => `${locationOf(cover)} (${cover.application})`).join(", ");
-  return `this node has covered folders: ${paths}; ${
+  return `this node has managed directories: ${paths}; ${
     adviseEndOfHome("it")
   }; without the project or an agent, ${RELEASE_FOLDERS}`;
 }
@@ -25,7 +25,9 @@ export async function* releaseCovers(dataDir: string): AsyncGenerator<string> {
   const transitions = new CoverTransitions(new CoverMounts(dataDir));
   for (const cover of await store.list()) {
     await transitions.end(cover.id, "nothing");
-    const state = cover.isMountPoint ? "shows the stale files of its own file system again" : "is removed";
+    const state = cover.isMountPoint
+      ? "shows the outdated files from before its conversion again"
+      : "is removed";
     if (cover.isTaken) yield `${locationOf(cover)} ${state}; its data stays in the volume ${cover.volume}`;
     if (cover.original && await exists(cover.original)) yield* originalText(cover);
   }

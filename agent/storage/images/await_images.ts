@@ -85,7 +85,7 @@ async function download(
     // Such a node only keeps the data, and `check` says if no other one could take over.
     if (isForOtherPlatform(error)) return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
-    return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to get it: ${
+    return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to pull it: ${
       reasonOf(error)
     }`;
   }

@@ -32,7 +32,7 @@ export function blobService(
   return {
     async find({ image, digests, starting }, context) {
       if (digests.length > MAX_ASKED_BLOBS) {
-        throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are asked for`);
+        throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are requested`);
       }
       for (const digest of [image, ...digests]) requireDigest(digest);
       const { nodeId } = callerOf(context);

@@ -95,7 +95,9 @@ export class ImageGarbage {
       await this.#removeNames();
       const removed = await images.removeUnused?.({ findGarbage, nowMs, signal }) ?? [];
       if (removed.length > 0) {
-        log.info("deleted built images without a revision", { images: removed.join(" ") });
+        log.info("deleted built images that no revision of an application uses", {
+          images: removed.join(" "),
+        });
       }
       await this.#free(this.#headroom);
       await images.noteUse?.(await this.#findNeeded(), signal);

@@ -43,7 +43,7 @@ export class ImageRecords {
     if (!image?.isSuspended) return image?.digest;
     throw new RuntimeError(
       "precondition",
-      `Cannot use image "${reference}": its name is suspended, because a revoked node set it; load it again, or see "hypercore node review"`,
+      `Cannot use image "${reference}": its name is quarantined, because a revoked node set it; load it again, or see "hypercore node review"`,
     );
   }
 

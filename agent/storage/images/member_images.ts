@@ -117,7 +117,7 @@ export class MemberImages implements ImageMembers {
       return await network.client(BlobService, id).find(question, { signal, timeoutMs });
     } catch (error) {
       signal?.throwIfAborted();
-      log.debug("a node does not say which images it has", { node: id, reason: reasonOf(error) });
+      log.debug("cannot get the list of images from another node", { node: id, reason: reasonOf(error) });
       return undefined;
     }
   }
@@ -142,7 +142,11 @@ export class MemberImages implements ImageMembers {
       } catch (error) {
         signal?.throwIfAborted();
         if (!(error instanceof RuntimeError && error.code === "not-found")) failed.add(node);
-        this.#options.log.debug("a node does not send a blob", { node, digest, reason: reasonOf(error) });
+        this.#options.log.debug("cannot get an image layer from another node", {
+          node,
+          digest,
+          reason: reasonOf(error),
+        });
       }
     }
   }

@@ -109,7 +109,7 @@ export class ScopedImages {
     if (!isLow(data) && !isLow(layers)) return;
     throw new RuntimeError(
       "exhausted",
-      `Cannot load image "${name}": the node's disk has no room for it besides its reserve; remove unused images and volumes, or call another node`,
+      `Cannot load image "${name}": the node's disk has too little free space for it; remove unused images and volumes, or call another node`,
     );
   }
 }

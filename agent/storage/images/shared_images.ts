@@ -71,7 +71,7 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
    */
   async findBlobs(digests: readonly string[], signal?: AbortSignal): Promise<string[]> {
     if (digests.length > MAX_ASKED_BLOBS) {
-      throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are asked for`);
+      throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are requested`);
     }
     return await this.#options.images.findBlobs?.(digests.filter(isDigest), signal) ?? [];
   }

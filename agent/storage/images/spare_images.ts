@@ -79,7 +79,11 @@ export class SpareImages {
       for (const [version, image] of own) await this.#keep(version, image);
     } catch (error) {
       const { signal, log } = this.#options;
-      if (!signal.aborted) log.warn("cannot keep spare images", { reason: reasonOf(error) });
+      if (!signal.aborted) {
+        log.warn("cannot fetch the images that this node would need for a failover", {
+          reason: reasonOf(error),
+        });
+      }
     } finally {
       this.#isFetching = false;
     }
@@ -100,7 +104,11 @@ export class SpareImages {
       signal.throwIfAborted();
       const delayMs = backoffMs(failures, { firstMs: SPARE_INTERVAL_MS, maxMs: SPARE_AGAIN_MS });
       this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
-      log.warn("cannot keep a spare copy of an image", { image: imageRef, digest, reason: reasonOf(error) });
+      log.warn("cannot fetch an image that this node would need for a failover", {
+        image: imageRef,
+        digest,
+        reason: reasonOf(error),
+      });
     }
   }
 

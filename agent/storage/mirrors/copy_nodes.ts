@@ -80,7 +80,9 @@ export class CopyNodes {
       ({ signal }) => this.loss(nodeId, { ...BRIEF_PROBES, signal }),
       { signal },
     );
-    if (isLossy({ loss })) throw new RuntimeError("unavailable", "the link to it loses packets");
+    if (isLossy({ loss })) {
+      throw new RuntimeError("unavailable", "the network connection to it loses packets");
+    }
   }
 
   /** Reports whether `node remove` is emptying a node. */

@@ -141,7 +141,7 @@ export function copyService(
       // Not stored, because a node with a full disk must still answer.
       const given = register && plain(register);
       if (!isRegister(given)) {
-        throw new RuntimeError("invalid", "Cannot judge a volume: its register is malformed");
+        throw new RuntimeError("invalid", "Cannot assess the copies of a volume: its register is malformed");
       }
       const known = registers.records.get(given.id) ?? given;
       const value = compareValues(known, given) >= 0 ? known : given;

@@ -90,7 +90,7 @@ export class Fetch {
     if (missingBytes <= 0) return takenBytes;
     throw new NoRoomError(
       "unavailable",
-      `Cannot use volume "${name}": its copies differ, and node "${holderName}" has no room for both; ` +
+      `Cannot use volume "${name}": its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
         `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,
     );
   }

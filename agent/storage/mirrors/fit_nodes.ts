@@ -120,7 +120,7 @@ export class FitNodes {
     const { fitness, signal, log } = this.#options;
     const { key, members, answers } = group;
     const fit = await fitness.ofGroup(members, { nodeId, signal }).catch((error) =>
-      void log.debug("a node does not say whether it could take over", {
+      void log.debug("cannot ask a node whether it could take over mirrored volumes", {
         node: nodeId,
         reason: reasonOf(error),
       })
@@ -129,7 +129,7 @@ export class FitNodes {
     const reason = fit && this.#refusal(group, { nodeId, fit });
     const unfitMs = reason === undefined ? undefined : answers.get(nodeId)?.unfitMs ?? askedMs;
     if (unfitMs === askedMs) {
-      log.info("a node could not take over mirrored volumes", { node: nodeId, of: key, reason });
+      log.info("a node would not be able to take over mirrored volumes", { node: nodeId, of: key, reason });
     }
     const formerRoom = fit && reason === undefined ? fit.room : answers.get(nodeId)?.formerRoom;
     answers.set(nodeId, { fit, askedMs, unfitMs, formerRoom });
@@ -139,7 +139,7 @@ export class FitNodes {
     return fit.refusal ??
       (this.#hasRoom(group, { ...fit, nodeId })
         ? undefined
-        : "other workloads of this node would take its room");
+        : "other workloads of this node would use up the capacity there");
   }
 
   /** All groups of this node fail over at once, so those with mirrors on one node share its room, in the order of their keys. */

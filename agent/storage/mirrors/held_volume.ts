@@ -207,7 +207,7 @@ export class HeldVolume {
     if (wanted === 1) return undefined;
     const problem = (reason: string) => {
       const count = mirrorsInSync(mount.value).length + 1;
-      return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the rest when that is possible: ${reason}`;
+      return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the missing ones as soon as possible: ${reason}`;
     };
     // The next round of the upkeep would do that. A failure is in `conversions.problem`.
     if (!hasImage(mount.value) && conversions.problem === undefined && !this.#isBusy) {

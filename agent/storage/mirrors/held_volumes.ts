@@ -73,7 +73,7 @@ export class HeldVolumes implements AsyncDisposable {
     // Such a workload is removed only once it has started elsewhere; see agent/scheduling/moves/stranded_workloads.ts.
     const isStranded = groups.heldElsewhere([name]).length > 0 && manager.usersOf(name).some(awaitsSuccessor);
     if ((known?.isLeaving || isStranded) && !known?.mount.isOpen) {
-      throw refusal(name, { action: "give up", reason: "its move has not ended", code: "unavailable" });
+      throw refusal(name, { action: "give up", reason: "its move has not finished", code: "unavailable" });
     }
     await directories.lock.run(name, async () => {
       const volume = await store.get(name);

@@ -80,7 +80,7 @@ async function askNode(
     if (nodeId === context.nodeId) return await idleTimes(context, ids);
     return (await nodes.client(nodeId).getIdleTimes({ ids }, { signal, timeoutMs: ASK_MS })).idleMs;
   } catch (error) {
-    log.debug("a mirror does not tell when it was last written", { node: nodeId, reason: reasonOf(error) });
+    log.debug("cannot ask a mirror when it was last written to", { node: nodeId, reason: reasonOf(error) });
     return ids.map(() => "unanswered");
   }
 }

@@ -46,7 +46,7 @@ export function registerMetrics(
   );
   gauge(
     "hypercore_volume_copy_progress_ratio",
-    "Progress of a copy that catches up",
+    "Progress of a copy's resync",
     ({ mount, repairs }) =>
       copiesOf(mount.value).map(({ id, nodeName }) => ({
         copy: nodeName,

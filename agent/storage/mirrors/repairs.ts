@@ -251,8 +251,8 @@ export class Repairs {
         ? `but min_copies needs it; lower that, and run "hypercore volume compare ${name}"`
         : "so it is set aside and replaced";
       const outcome = outvoted.includes(id)
-        ? `the others agree, ${consequence}`
-        : "it is unknown which one is right; docs/guides/mirrors.md has the repair";
+        ? `the other copies agree, ${consequence}`
+        : "it is unknown which copy is right; docs/guides/mirrors.md explains the repair";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
       );
@@ -298,7 +298,10 @@ export class Repairs {
       const reason = copy === undefined ? reasonOf(error) : `${copy.nodeName}: ${reasonOf(error)}`;
       const { count = 0, reason: before } = this.#failures.get(key) ?? {};
       if (reason !== before) {
-        this.#context.log.warn("cannot repair a volume yet", { volume: this.#mount.name, reason });
+        this.#context.log.warn("cannot repair a mirrored volume, will retry", {
+          volume: this.#mount.name,
+          reason,
+        });
       }
       const retryMs = performance.now() + backoffMs(count, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
       this.#failures.set(key, { reason, count: count + 1, retryMs });

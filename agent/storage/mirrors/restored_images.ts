@@ -127,7 +127,7 @@ export class RestoredImages implements ImageRestores {
         equal.push(mirror);
       } catch (error) {
         signal.throwIfAborted();
-        log.warn("cannot mirror a restored image", { volume: name, reason: reasonOf(error) });
+        log.warn("cannot copy restored data to a mirror", { volume: name, reason: reasonOf(error) });
         reasons.push(`${mirror.nodeName}: ${reasonOf(error)}`);
       }
     }
@@ -140,7 +140,7 @@ export class RestoredImages implements ImageRestores {
     const reasons: string[] = [];
     for (const mirror of mirrors) {
       const age = await askAge(this.#context, { mirror, value, shouldRetry: false });
-      const reason = age === "silent" ? "it does not answer" : "it has lost its copy";
+      const reason = age === "silent" ? "it does not respond" : "it has lost its copy";
       if (typeof age !== "string" && isSameStamp(age.stamp, stamp)) equal.push(mirror);
       else reasons.push(`${mirror.nodeName}: ${reason}`);
     }
@@ -218,7 +218,7 @@ export class RestoredImages implements ImageRestores {
   async #problemOf(holder: Holder): Promise<string | undefined> {
     await this.#context.files.reclaim(0);
     const { roomBytes, reserveBytes } = await this.#context.files.room();
-    const full = `the disk of its node has no room beyond its reserve of ${
+    const full = `the disk of its node has no free space beyond its reserve of ${
       formatSize(reserveBytes)
     }; free space there`;
     if (roomBytes <= 0) return full;
@@ -247,6 +247,6 @@ function requireEnough(
     action: "restore",
     reason:
       `the restored data gets only ${count} of the ${minCopies} copies that min_copies requires (${why}); ` +
-      `mend that, add a node, or run "hypercore volume set ${name} --min-copies ${count}"`,
+      `fix that, add a node, or run "hypercore volume set ${name} --min-copies ${count}"`,
   });
 }

@@ -120,7 +120,10 @@ export class SettingsManager {
         await this.#starts.run(name, async () => {
           const volume = this.#held.find(name);
           await volume?.conversions.remountUnused().catch((error) =>
-            log.warn("cannot change the data mode of a volume yet", { volume: name, reason: reasonOf(error) })
+            log.warn("cannot change the journaling mode of a volume, will retry", {
+              volume: name,
+              reason: reasonOf(error),
+            })
           );
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
@@ -133,7 +136,7 @@ export class SettingsManager {
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
             await volume.conversions.convertUnused(filling?.dataBytes).catch((error) => {
               if (!recovered.includes(name) && (isNew || changes.has(name))) throw error;
-              log.warn("cannot mirror a volume yet", { volume: name, reason: reasonOf(error) });
+              log.warn("cannot mirror a volume, will retry", { volume: name, reason: reasonOf(error) });
             });
           }
           // Even the first write to a new volume must survive the loss of this node.
@@ -172,7 +175,7 @@ export class SettingsManager {
     if (sizeBytes > 0 && !wantsImage({ wanted, snapshots })) {
       throw refusal(name, {
         action: "resize",
-        reason: "a plain folder has no size; add --copies 2 or --snapshots",
+        reason: "a volume that is a plain directory has no size limit; add --copies 2 or --snapshots",
       });
     }
     const givenBytes = givenSize(register.mirroring ?? PLAIN);
@@ -191,7 +194,7 @@ export class SettingsManager {
     const users = names.flatMap((each) => manager.usersOf(each));
     if (asked === false && users.some(({ spec }) => wantsSnapshots(spec))) {
       const reason = "its workload asks for them; deploy that without the setting snapshots first";
-      throw refusal(name, { action: "end the snapshots of", reason });
+      throw refusal(name, { action: "turn off the snapshots of", reason });
     }
     const asksForOne = users.some(({ record }) => record.request.volumeCopies === 1);
     const changes = await this.#checked(
@@ -450,7 +453,7 @@ export class SettingsManager {
     const { nodes, nodeId } = this.#context;
     const candidates = nodes.candidates(nodeId);
     if (candidates.length < MIN_NODES) {
-      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${candidates.length}; add nodes; one can be a small tie-breaker that stores no data`;
+      return `that requires ${MIN_NODES} reachable nodes, and the cluster has ${candidates.length}; add nodes; one can be a small tie-breaker that stores no data`;
     }
     const others = candidates.filter(({ id }) => id !== nodeId && !having.includes(id));
     return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);

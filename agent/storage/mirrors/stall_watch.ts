@@ -24,7 +24,7 @@ export class StallWatch implements Disposable {
   }
 
   /** Marks or clears the workloads. `cause` is the volume's problem, if one is known. A healthy volume is read only every few seconds. */
-  async look(cause = "a disk or a mirror does not answer"): Promise<void> {
+  async look(cause = "a disk or a mirror does not respond"): Promise<void> {
     const isMarked = this.#marked.size > 0;
     if (!isMarked && performance.now() - (this.#wellMs ?? -Infinity) < STALLED_MS) return;
     // After a forced unmount, the stall lasts until the next mount.
@@ -62,7 +62,7 @@ export class StallWatch implements Disposable {
   }
 
   #mark(cause: string, waitedMs: number): void {
-    const reason = `volume "${this.#mount.name}" takes no writes: ${cause.replace(PREAMBLE, "")}`;
+    const reason = `volume "${this.#mount.name}" accepts no writes: ${cause.replace(PREAMBLE, "")}`;
     for (const workload of this.#running()) {
       // Another one of its volumes has stalled first.
       if (workload.stall !== undefined && !this.#marked.has(workload)) continue;

@@ -59,7 +59,7 @@ export class Takeovers {
     // The start would create an empty volume in its place.
     const missing = names.find((name) => groups.own(name) === undefined);
     if (missing !== undefined) {
-      throw refusal(missing, { action: "take over", reason: "it was removed or given up" });
+      throw refusal(missing, { action: "take over", reason: "it was removed or discarded" });
     }
   }
 
@@ -186,7 +186,10 @@ export class Takeovers {
         );
       });
     } catch (error) {
-      log.warn("cannot give back the volumes of a failed move", { names, reason: reasonOf(error) });
+      log.warn("cannot return the volumes of a failed move to their previous node", {
+        names,
+        reason: reasonOf(error),
+      });
     }
   }
 

@@ -51,7 +51,7 @@ export class VolumeDirectory {
   async dropPlain(): Promise<void> {
     const deleteData = await this.#store.hideDirectory(this.plain);
     deleteData().catch((error) =>
-      this.#log.error("cannot delete the files of a converted volume", {
+      this.#log.error("cannot delete the old files of a volume after its conversion", {
         name: this.name,
         reason: reasonOf(error),
       })

@@ -383,9 +383,9 @@ export class VolumeMount {
     const suspicion = this.#suspicion ??= new Suspicion();
     const verdict = await askWitnesses(this.#context, this.value);
     if (verdict === undefined) {
-      throw this.#unavailable("its mirror does not answer, and no majority is reachable");
+      throw this.#unavailable("its mirror does not respond, and no majority is reachable");
     }
-    this.#context.log.info("a mirror of a volume does not answer", { volume: this.name, verdict });
+    this.#context.log.info("a mirror of a volume does not respond", { volume: this.name, verdict });
     return suspicion.allowsDrop(verdict, { nowMs: performance.now(), needsGrace });
   }
 
@@ -393,7 +393,7 @@ export class VolumeMount {
   async #requireCleared(update: Update): Promise<void> {
     if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;
     if (await this.#mayDropMirrors({ needsGrace: false })) return;
-    throw this.#unavailable("its mirror does not answer, and this node's own network may be the cause");
+    throw this.#unavailable("its mirror does not respond, and this node's own network may be the cause");
   }
 
   /** Returns the identity with which a sole copy is mounted without a majority: that of its last mount, which the register still has. */
@@ -628,7 +628,11 @@ export class VolumeMount {
     const { kind } = found;
     const reason = node === undefined ? found.reason : `${found.reason}: node "${node}"`;
     if (reason !== this.dataPath?.reason) {
-      this.#context.log.info("the data path of a volume is chosen", { volume: this.name, kind, reason });
+      this.#context.log.info("chose how writes reach the mirrors of a volume", {
+        volume: this.name,
+        kind,
+        reason,
+      });
     }
     this.dataPath = { kind, reason };
   }

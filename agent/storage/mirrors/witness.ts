@@ -32,7 +32,10 @@ export async function askWitnesses(
       const verdict = await nodes.client(nodeId).judge({ register }, { signal: calls.signal }).then(
         ({ verdict }) => VERDICTS.find((each) => each === verdict),
         (error): undefined => {
-          log.debug("a witness does not answer", { nodeId, reason: reasonOf(error) });
+          log.debug("a node that was asked whether the primary or its mirror is at fault does not respond", {
+            nodeId,
+            reason: reasonOf(error),
+          });
         },
       );
       if (verdict === undefined || decided.signal.aborted) return;

@@ -13,7 +13,7 @@ export function checkVolumeRole(
   throw denied(
     `${verb} volume`,
     name,
-    "covered folders are closed; use a token with the role admin",
+    "this token has no access to managed directories; use a token with the role admin",
   );
 }
 
@@ -23,6 +23,6 @@ export function checkNewVolumeName(name: string, client: Principal | undefined):
   throw denied(
     "create volume",
     name,
-    'the names of covered folders, with "--node", are reserved; choose another one',
+    'names with "--node" are reserved for managed directories; choose another name',
   );
 }

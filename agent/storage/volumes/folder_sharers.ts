@@ -80,7 +80,10 @@ export class FolderSharers implements Disposable {
       ? manager.stop(id, { graceMs })
       : manager.interrupt(id, { reason, graceMs, wakes: true });
     await ended.catch((error) =>
-      log.warn("cannot interrupt a workload whose folder has moved", { id, reason: reasonOf(error) })
+      log.warn("cannot stop a workload that mounts a managed directory which has moved to another node", {
+        id,
+        reason: reasonOf(error),
+      })
     );
   }
 }

@@ -124,7 +124,9 @@ export class Leases implements AsyncDisposable {
     const used = new Set(users().filter(({ isRunning }) => isRunning).flatMap(({ volumes }) => volumes));
     const leased = [...this.#leases.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
     await Promise.all(leased.map((lease) => this.#lock.run(lease.name, () => this.#extend(lease))));
-    await this.#setFence().catch((error) => log.error("cannot extend leases", { reason: reasonOf(error) }));
+    await this.#setFence().catch((error) =>
+      log.error("cannot extend the leases on volumes", { reason: reasonOf(error) })
+    );
   }
 
   /** Extends a lease and the fence's deadline to cover a restart of the agent. Never throws. */
@@ -138,7 +140,11 @@ export class Leases implements AsyncDisposable {
         this.#renewed(lease, value, { askedMs, leaseMs: RESTART_LEASE_MS });
         return await this.#setFence();
       } catch (error) {
-        log.warn("cannot extend a lease", { volume: lease.name, attempt, reason: reasonOf(error) });
+        log.warn("cannot extend the lease on a volume", {
+          volume: lease.name,
+          attempt,
+          reason: reasonOf(error),
+        });
       }
     }
   }
@@ -173,7 +179,7 @@ export class Leases implements AsyncDisposable {
         const changed = all.filter((lease) => this.#wantedMs(lease, mayFailOver(lease.name)) !== undefined);
         for (const lease of changed) if (!this.#lock.isBusy(lease.name)) void this.#adjust(lease);
       } catch (error) {
-        log.error("cannot renew leases", { reason: reasonOf(error) });
+        log.error("cannot renew the leases on volumes", { reason: reasonOf(error) });
       }
       await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // closing
     }
@@ -210,7 +216,7 @@ export class Leases implements AsyncDisposable {
           graceMs: earlyMs / 3,
         })
           .catch((error) =>
-            log.warn("cannot stop a workload without a lease", { id, reason: reasonOf(error) })
+            log.warn("cannot stop a workload whose volume lease has expired", { id, reason: reasonOf(error) })
           )
           .finally(() => this.#interrupted.delete(id));
       }
@@ -327,7 +333,9 @@ export class Leases implements AsyncDisposable {
       await store.mark(name, "leased", false);
       lease.isLeased = false;
       await this.#setFence();
-    }).catch((error) => log.debug("cannot change a lease yet", { volume: name, reason: reasonOf(error) }));
+    }).catch((error) =>
+      log.debug("cannot change the lease on a volume, will retry", { volume: name, reason: reasonOf(error) })
+    );
   }
 
   /** Always writes, so that no earlier proposal for another duration can be chosen afterwards. */
@@ -369,7 +377,7 @@ export class Leases implements AsyncDisposable {
     const failure = `${cluster.nodeName(nodeId)} cannot renew its lease`;
     if (needed === 0) return failure;
     const names = others.map((voter) => cluster.nodeName(voter.nodeId)).sort().join(" and ");
-    const enough = needed === 1 ? "one of them answers" : `${needed} of them answer`;
+    const enough = needed === 1 ? "one of them responds" : `${needed} of them respond`;
     return `${failure} with ${names}, so another node may be using it; its workloads start when ${enough}`;
   }
 

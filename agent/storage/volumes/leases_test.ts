@@ -42,13 +42,13 @@ Deno.test("a workload stops when its lease ends, and starts only with a majority
   await until("it is stopped", () => at.interrupted.includes("db"));
   await assert.rejects(
     at.n1.volumes.requireCurrent(PG),
-    /n1 cannot renew its lease with n2 and n3, .* when one of them answers/,
+    /n1 cannot renew its lease with n2 and n3, .* when one of them responds/,
   );
   await assert.rejects(at.n1.volumes.confirm("pg", new AbortController().signal), /no majority/);
   const again = await at.restart();
   await assert.rejects(
     again.volumes.requireCurrent(PG),
-    /n1 cannot renew its lease with n2 and n3, .* when one of them answers/,
+    /n1 cannot renew its lease with n2 and n3, .* when one of them responds/,
   );
   at.away.clear();
   await again.volumes.requireCurrent(PG);

@@ -40,7 +40,10 @@ export function nodeFolders(options: FolderCopiesOptions): ServiceImpl<typeof No
 /** Throws `denied` for a token, which could otherwise read any folder through its copy. */
 function requireRoot(context: HandlerContext): void {
   if (isRoot(principalOf(context))) return;
-  throw new RuntimeError("denied", "Cannot copy a folder: only root on the node can do that, and no token");
+  throw new RuntimeError(
+    "denied",
+    "Cannot copy a directory: only root on the node can do that, without a token",
+  );
 }
 
 function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {

@@ -384,7 +384,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }
     if (reserved.has(name)) throw refusal(name, reserved.get(name)!);
     if (this.#options.users().some(({ volumes }) => volumes.includes(name))) {
-      throw refusal(name, "a workload has it");
+      throw refusal(name, "a workload uses it");
     }
     reserved.set(name, "it is being set aside");
     const keptAs = await this.#freeName(name, async (volume) => {
@@ -396,7 +396,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }).finally(() => reserved.delete(name));
     if (keptAs === undefined) throw refusal(name, "it was removed meanwhile");
     await mirrors?.open(keptAs).catch((error) =>
-      this.#options.log.warn("cannot mount a kept image yet", { name: keptAs, reason: reasonOf(error) })
+      this.#options.log.warn("cannot mount the disk image of a volume that was set aside, will retry", {
+        name: keptAs,
+        reason: reasonOf(error),
+      })
     );
     return keptAs;
   }
@@ -430,14 +433,14 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const folder = folders.find(({ volume }) => volume === name);
       if (folder === undefined) continue;
       const wayOut = isLost
-        ? `bring it to another node with "hypercore checkout ${application} FOLDER", and delete its files there first`
+        ? `bring it to another node with "hypercore checkout ${application} DIR", and delete its files there first`
         : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
-      throw refuse(`it is the covered folder ${folder.path} on ${node}; ${wayOut}`);
+      throw refuse(`it is the managed directory ${folder.path} on ${node}; ${wayOut}`);
     }
     const [path] = await covers?.pathsOf(name) ?? [];
     if (path === undefined) return;
     throw refuse(
-      `its node still covers ${path} with it; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
+      `its node still has it mounted as the managed directory ${path}; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
     );
   }
 
@@ -479,9 +482,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
     if (after.holder !== "") {
       const reason = `it is on node "${after.holderName}" now`;
-      throw new RuntimeError("precondition", `Cannot give up volume "${name}": ${reason}`);
+      throw new RuntimeError("precondition", `Cannot discard volume "${name}": ${reason}`);
     }
-    cluster.note(`volume "${name}" was given up`);
+    cluster.note(`volume "${name}" was discarded`);
   }
 
   /** Returns the names of a workload's volumes, including those that its image declares. */
@@ -509,7 +512,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     for (const { name, sizeBytes } of volumes) {
       const present = await store.get(name);
       if (present !== undefined && present.takenFrom === undefined) {
-        throw refusal(name, "this node has another one with this name");
+        throw refusal(name, "this node has another volume with this name");
       }
       const path = await this.taken.begin(name);
       neededBytes += Math.max(0, sizeBytes - await volumeSize(path));
@@ -614,7 +617,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (holders.some((holder) => holder.nodeId === nodeId)) {
       throw refusal(
         name,
-        "its data is missing on this node; `volume remove --lost` gives up that data, and allows an empty volume",
+        "its data is missing on this node; `volume remove --lost` discards that data, and allows an empty volume",
       );
     }
     if (holders.length > 0) throw refusal(name, dataIsOn(holders));

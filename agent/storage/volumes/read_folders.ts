@@ -53,7 +53,7 @@ export class ReadFolders implements AsyncDisposable {
     if (hasChosenNode(request)) return;
     for (const { path, hasFiles, seenOn } of await this.#foldersOf(request)) {
       if (hasFiles || seenOn === undefined || seenOn === this.#options.nodeName) continue;
-      const remedy = `copy them here, or accept an empty folder by naming this node with ${
+      const remedy = `copy them here, or accept an empty directory by naming this node with ${
         nodeSetting(request)
       }`;
       throw mountRefusal(path, `this node lacks the files that "${seenOn}" has there; ${remedy}`);
@@ -69,7 +69,7 @@ export class ReadFolders implements AsyncDisposable {
         if (!hasFiles && seenOn === nodeName) await records.remove(key);
       }
     } catch (error) {
-      log.warn("cannot record the folders that a workload reads", { reason: reasonOf(error) });
+      log.warn("cannot record the directories that a workload reads", { reason: reasonOf(error) });
     }
   }
 
@@ -78,7 +78,9 @@ export class ReadFolders implements AsyncDisposable {
     while (await nextTick(POLL_MS, this.#closing.signal)) {
       for (const { record } of manager.list()) await this.note(record.request);
       await this.#forgetRemoved().catch((error) =>
-        log.warn("cannot forget a folder", { reason: reasonOf(error) })
+        log.warn("cannot remove the record of a directory that no workload reads any more", {
+          reason: reasonOf(error),
+        })
       );
     }
   }

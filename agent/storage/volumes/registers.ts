@@ -120,7 +120,7 @@ export class Registers {
       this.#stamps.set(nodeId, { digest, stamps: new Set(stamps) });
       return new Set(stamps);
     } catch (error) {
-      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      log.debug("a node that tracks a volume's owner does not respond", { nodeId, reason: reasonOf(error) });
       return undefined;
     }
   }
@@ -203,7 +203,10 @@ export class Registers {
     if (value === undefined) return;
     const isNeeded = value.holder !== "" || value.hasOldCopies || hasBackups(id);
     await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
-      log.error("cannot announce a volume", { volume: value.name, reason: reasonOf(error) })
+      log.error("cannot announce a volume's state to the cluster", {
+        volume: value.name,
+        reason: reasonOf(error),
+      })
     );
   }
 
@@ -328,7 +331,7 @@ export class Registers {
         ? { chosen, promised, accepted: { ballot, value } }
         : undefined;
     } catch (error) {
-      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      log.debug("a node that tracks a volume's owner does not respond", { nodeId, reason: reasonOf(error) });
       return undefined;
     }
   }
@@ -337,7 +340,7 @@ export class Registers {
 /** Returns the error for an operation on a volume that needs a majority of its voters. */
 export function noMajority({ name, voters }: Register): RuntimeError {
   const reason = voters.length === 1
-    ? "the node that tracks its owner does not answer"
+    ? "the node that tracks its owner does not respond"
     : `no majority of the ${voters.length} nodes that track its owner is reachable`;
   return new RuntimeError("unavailable", `Cannot agree on the state of volume "${name}": ${reason}`);
 }

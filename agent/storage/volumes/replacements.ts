@@ -218,7 +218,10 @@ export class Replacements {
       names.filter((name) => reserved.get(name) === JUST_REPLACED).map(async (name) => {
         reserved.delete(name);
         await copies.mirrors?.open(name).catch((error) =>
-          log.warn("cannot mount a replaced image yet", { name, reason: reasonOf(error) })
+          log.warn("cannot mount the disk image that a restore has set aside, will retry", {
+            name,
+            reason: reasonOf(error),
+          })
         );
       }),
     );
@@ -229,7 +232,7 @@ export class Replacements {
     const { store, log } = this.#options;
     const deleteData = await store.hideDirectory(this.#staged(id).dir);
     deleteData().catch((error) =>
-      log.error("cannot delete the data of a restore", { reason: reasonOf(error) })
+      log.error("cannot delete the temporary data of a restore", { reason: reasonOf(error) })
     );
   }
 

@@ -402,7 +402,7 @@ export class VolumeCopies implements AsyncDisposable {
       register = await registers.change(register, takeOver(register, this.holding(copy)));
     }
     if (this.stateOf(volume) === "current") return undefined;
-    const reason = register.copyId === "" ? "was given up" : `is on node "${register.holderName}" now`;
+    const reason = register.copyId === "" ? "was discarded" : `is on node "${register.holderName}" now`;
     return { volume, reason };
   }
 
@@ -503,7 +503,10 @@ class RegisterUpkeep {
       if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
       if (isOwn) {
         await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
-          log.debug("cannot replace a voter yet", { volume: value.name, reason: reasonOf(error) })
+          log.debug("cannot replace one of the nodes that track a volume's owner, will retry", {
+            volume: value.name,
+            reason: reasonOf(error),
+          })
         );
       } else if (value.joint === undefined && published === undefined && nowMs() - atMs > FORGET_MS) {
         if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) {
@@ -524,7 +527,10 @@ class RegisterUpkeep {
       await Promise.all(
         values.slice(at, at + MAX_FIRST_READS).map((value) =>
           recovery.recover(value).catch((error) =>
-            log.warn("cannot recover votes", { volume: value.name, reason: reasonOf(error) })
+            log.warn("cannot recover this node's votes on the owners of volumes", {
+              volume: value.name,
+              reason: reasonOf(error),
+            })
           )
         ),
       );

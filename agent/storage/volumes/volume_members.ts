@@ -121,7 +121,7 @@ export class VolumeMembers implements VolumeCluster {
     if (holder !== undefined) return `its data is on "${holder.node}"`;
     const answered = answers.filter((volumes) => volumes !== undefined).length;
     if (config.quorum === "any" || answered * 2 > asked.length) return undefined;
-    return `it may exist on another node: only ${answered} of ${asked.length} members answer`;
+    return `it may exist on another node: only ${answered} of ${asked.length} members respond`;
   }
 }
 

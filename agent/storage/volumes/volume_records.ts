@@ -133,5 +133,5 @@ export function plain<T extends object>(message: T): T {
 function decode(key: string, bytes: Uint8Array): Register {
   const value = plain(fromBinary(RegisterValueSchema, bytes));
   if (isRegister(value) && key === `${PREFIX}${value.id}`) return value;
-  throw new Error("it is no valid register of this volume");
+  throw new Error("it is not a valid register of this volume");
 }

@@ -128,7 +128,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
         throw refusal(
           "remove",
           name,
-          "its data is missing on its node; --lost gives up that data, and frees the name",
+          "its data is missing on its node; --lost discards that data, and frees the name",
         );
       }
       if (!isMissing && volume.usedBy === undefined) await options.volumes.releaseEmpty(volume);
@@ -301,15 +301,15 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       if (
         folder !== undefined && !request.lost && volumeRecords.homes.ofVolumes([request.name]) === undefined
       ) {
-        const wayOut = 'mount it with "hypercore checkout APP FOLDER", and delete its files there first';
-        throw refusal("remove", request.name, `it is the covered folder ${folder.path}; ${wayOut}`);
+        const wayOut = 'mount it with "hypercore checkout APP DIR", and delete its files there first';
+        throw refusal("remove", request.name, `it is the managed directory ${folder.path}; ${wayOut}`);
       }
       if (live?.isSelf) return await local.remove(request, context);
       // Without a timeout: the removal waits for other work on the volume.
       if (live !== undefined) {
         return await network.client(VolumeService, live.id).remove(request, forwarded(context));
       }
-      const reason = `node "${node}" is unreachable; if it does not return, ${adviseNodeLost(node)}`;
+      const reason = `node "${node}" is unreachable; if it is gone for good, ${adviseNodeLost(node)}`;
       throw refusal("remove", request.name, reason);
     },
     async setAside(request, context) {

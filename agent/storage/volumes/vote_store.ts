@@ -61,10 +61,12 @@ export class VoteStore implements AsyncDisposable {
       return new VoteStore(options, { id, votes, appended: tornBytes > 0 ? Infinity : votes.length });
     }
     if (bytes !== undefined) {
-      log.error("the file with the votes on volumes is damaged; voting under a new id");
+      log.error("the file with this node's votes on the owners of volumes is damaged; voting under a new id");
     }
     const store = new VoteStore(options, { id: randomId(), votes, appended: Infinity });
-    await store.#writes.run().catch((error) => log.error("cannot store votes", { reason: reasonOf(error) }));
+    await store.#writes.run().catch((error) =>
+      log.error("cannot store this node's votes on the owners of volumes", { reason: reasonOf(error) })
+    );
     return store;
   }
 
@@ -106,7 +108,9 @@ export class VoteStore implements AsyncDisposable {
   /** Adopts a chosen value at once, and resolves when it is on disk. Never throws, because the value can be read from the voters again. */
   async learn(value: Register): Promise<void> {
     await this.vote({ base: value }).catch((error) =>
-      this.#options.log.error("cannot store votes", { reason: reasonOf(error) })
+      this.#options.log.error("cannot store this node's votes on the owners of volumes", {
+        reason: reasonOf(error),
+      })
     );
   }
 

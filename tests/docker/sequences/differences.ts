@@ -26,7 +26,7 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
     "`up`, `start` and `restart` wait until the services are ready, and fail if one that is needed or was named fails",
   explains: (key, { command, hypercore, output }) =>
     key === "success" && hypercore.success === "false" && /restart$|report$/.test(command) &&
-    output.hypercore.includes('"report": it ended with exit code 1'),
+    output.hypercore.includes('"report": it exited with code 1'),
   diverges: true,
 }, {
   text:

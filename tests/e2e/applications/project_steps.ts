@@ -90,7 +90,7 @@ export async function projectSteps(
   await t.step("writes outlast updates, and reach real paths as the refusal advises", async () => {
     const { err } = await agent.cli([...file, "up", "--in-place", "--yes"]);
     await ok("down");
-    for (const [, volume, tar] of err.matchAll(/"hypercore volume export (\S+) \| (tar .*?) NEW_FOLDER"/g)) {
+    for (const [, volume, tar] of err.matchAll(/"hypercore volume export (\S+) \| (tar .*?) NEW_DIR"/g)) {
       const target = volume === "diary.uploads" ? `${folder}/uploads` : folder;
       const [program, args] = invocation(["volume", "export", volume]);
       const pipeline = agent.host.spawn("sh", ["-c", `"$@" | ${tar} "$0"`, target, program, ...args], {

@@ -88,7 +88,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     await assertRefused(/connect to the docker .*; start Docker$/im, {
       env: { DOCKER_HOST: "unix:///none" },
     });
-    await assertRefused(/that takes 3 reachable nodes/, { args: [...MOVE, "--copies", "2"] });
+    await assertRefused(/that requires 3 reachable nodes/, { args: [...MOVE, "--copies", "2"] });
     await docker.ok("run", "--detach", "--name=guest", "--volume=shop_data:/data", "test/box:1");
     await assertRefused(/container guest writes to the volume shop_data too/);
     await docker.ok("rm", "--force", "guest");

@@ -590,7 +590,7 @@ Deno.test("copies go to different zones, and are compared after a week", async (
       .filter((text) => text.includes("differ"));
   await until("a node without a copy reports the difference", () => differences().length > 0);
   assert.deepEqual(differences(), [
-    'volume "one": its copies differ in 1 blocks; docs/guides/mirrors.md has the repair',
+    'volume "one": its copies differ in 1 blocks; docs/guides/mirrors.md explains the repair',
   ]);
 });
 

@@ -135,7 +135,7 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
     // On a busy machine, the members can be too slow to confirm that the name is free.
     const restore = () =>
       clientOf(last, BackupService).restore({ volume: "files", newName: "earlier" })
-        .catch((error) => assert.match(String(error), /only 1 of 3 members answer/));
+        .catch((error) => assert.match(String(error), /only 1 of 3 members respond/));
     await until("the backup is restored", restore);
     assert.equal(await Deno.readTextFile(table(last, "earlier")), "saved");
     await untilRecordsAgree(shop.nodes);

@@ -117,7 +117,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
     await agree([n2, n3]);
     assert.deepEqual(subjects(await admin.review({ node: "n1" })), expected);
     assert.deepEqual(await Promise.all([ann, ci, planted].map(accepts)), [true, false, false]);
-    await assert.rejects(spawn(), /Cannot use image "shop:1": its name is suspended/);
+    await assert.rejects(spawn(), /Cannot use image "shop:1": its name is quarantined/);
     assert.deepEqual([schedules(), await warnings()], [[], 1]);
     const saved = savedRecords(n3.running.records).map(({ key }) => key);
     assert.deepEqual(

@@ -67,7 +67,7 @@ export const OF_HOMES = {
       assert.deepEqual([home.containers.failedStarts, host.containers.starts], [2, starts]);
       assert.match(
         (await host.run("check site")).out,
-        /web.1 returns to its home .* lacks one of its sysctls/,
+        /web.1 moves back to its home node .* lacks one of its sysctls/,
       );
       home.containers.failsStarts = false;
       await world.pass(4 * failbackMs);

@@ -47,7 +47,7 @@ Deno.test("rule 8: old revisions give way to new contents, first those of the la
   assert.deepEqual([numbers(member, "large"), numbers(member, "small")], [[5, 4], [4, 3]]);
   await assert.rejects(
     member.changes.rollback("large", 2),
-    /revision 2 was removed, because the cluster keeps the last 10, and fewer if it lacks room; choose one of 5, 4, or/,
+    /revision 2 was removed, because the cluster keeps the last 10, and fewer if its storage for revisions is full; choose one of 5, 4, or/,
   );
   await assert.rejects(member.changes.rollback("large", 9), /there is no revision 9, only 5, 4$/);
   await member.changes.rollback("large", 0);
@@ -89,7 +89,10 @@ Deno.test("a token with a scope leaves other applications their rollback", async
   for (const name of ["shop", "blog"]) for (const edit of [1, 2]) await member.deploy(site(name, edit));
   fill(member, LIMIT - 1_000);
   for (const isDryRun of [true, false]) {
-    await assert.rejects(changes.deploy(site("blog", 3, 2 * SITE_BYTES), { client, isDryRun }), /no room/);
+    await assert.rejects(
+      changes.deploy(site("blog", 3, 2 * SITE_BYTES), { client, isDryRun }),
+      /cannot store more/,
+    );
   }
   await changes.deploy(site("blog", 3), { client });
   assert.deepEqual([numbers(member, "shop"), numbers(member, "blog")], [[2, 1], [3, 2]]);

@@ -134,7 +134,7 @@ export class AppRestores {
     const rollout = store.rollout(application)?.value;
     if (record?.isRemoving) throw refusal(action, "precondition", "it is being removed");
     if (record !== undefined && (rollout?.revision !== record.revision || rollout.phase === "rolling")) {
-      throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
+      throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has finished");
     }
     const current = restorePoints.currentVolumes(application);
     for (const { name } of current) checkVolumeRole(name, { verb: "restore", client });
@@ -165,7 +165,7 @@ export class AppRestores {
       signal,
     });
     const otherWay = this.#options.backupRecords.hasOffsiteTarget && !isOffsite
-      ? "; --offsite takes an offsite backup"
+      ? "; add --offsite to use an offsite backup"
       : "";
     if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0] + otherWay);
     const index = indexAsOf(restorePoints, atMs);
@@ -176,7 +176,7 @@ export class AppRestores {
     }
     if (restorePoint.isLost) {
       const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
-        `--at takes another one of "hypercore backup list ${application}"`;
+        `use --at to choose another one from "hypercore backup list ${application}"`;
       throw refusal(action, "precondition", reason + otherWay);
     }
     return { restorePoint, earlier: restorePoints.slice(0, index) };
@@ -244,8 +244,8 @@ export class AppRestores {
     return restorePoint.missingIds.map((id) => {
       const name = this.#options.registers.records.get(id)?.name;
       return name === undefined
-        ? "one volume of the restore point is not back, because its backups were deleted"
-        : `volume "${name}" is not back, because its backups were deleted or it no longer belongs to the application`;
+        ? "one volume of the restore point was not restored, because its backups were deleted"
+        : `volume "${name}" was not restored, because its backups were deleted or it no longer belongs to the application`;
     });
   }
 

@@ -15,7 +15,7 @@ import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "./data_images.ts";
 
 /** What to do about an unreachable node. */
-export const WAY_OUT = `bring it back, or if it does not return, ${adviseNodeLost()}`;
+export const WAY_OUT = `bring it back, or if it is gone for good, ${adviseNodeLost()}`;
 
 export interface RestorePointsOptions {
   nodeId: string;

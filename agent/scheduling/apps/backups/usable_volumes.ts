@@ -33,7 +33,7 @@ export function requireUsable(
     isIncomplete && volumes.some(({ name }) => name === volume)
   );
   if (incomplete !== undefined) {
-    const reason = `a deployment has not finished filling volume "${incomplete.volume}"; ` +
+    const reason = `a deployment has not finished copying data to volume "${incomplete.volume}"; ` +
       "repeat that deployment if it was interrupted";
     throw refusal(action, "precondition", reason);
   }
@@ -75,7 +75,7 @@ export function requireNoSharers(
     throw refusal(
       action,
       "precondition",
-      `${owner} uses ${used} too, whose files would all go back; ${ways}`,
+      `${owner} uses ${used} too, and the restore would roll back all files there; ${ways}`,
     );
   }
 }

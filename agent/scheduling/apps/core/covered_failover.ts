@@ -43,14 +43,15 @@ export function failoverProblem(
     const flags = template!.mounts.filter(({ source }) => source === volume)
       .map(({ subpath }) => `--exclude-folder ${posix.join(folder, subpath)}`);
     const otherwise = isNew && flags.length > 0
-      ? `leave ${name} on this node and mirror the other folders, with ${flags.join(" ")}`
+      ? `leave ${name} on this node and mirror the other directories, with ${flags.join(" ")}`
       : `move ${name} to a project of its own, or do without mirrors, with --copies 1`;
     return `${name} needs ${need} of this node, which would keep all of ${folder} from failing over; ${remedy}; or ${otherwise}`;
   };
   for (const service of services) {
     const [need] = pinnedFolders(service.template!);
     if (need === undefined) continue;
-    const remedy = "move that into the project, cover its folder with --include-folder, " +
+    const remedy =
+      "move that into the project, make its directory a managed directory with --include-folder, " +
       "or list it in x-hypercore.shared_folders if every node has it";
     return problem(service, { need, remedy });
   }

@@ -144,8 +144,8 @@ function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof
   );
   return `the new replicas of ${namesOf(bundles)} need ${amounts(needs)}${
     tooLarge ? " on one node" : ""
-  }, and do not fit beside what ` +
-    `runs (${listed}); ${remedies.join("; ") || "add a node"}; ` +
+  }, and do not fit beside the ` +
+    `running workloads (${listed}); ${remedies.join("; ") || "add a node"}; ` +
     "or stop all old replicas first with deploy.update_config: {order: stop-first, parallelism: 0}";
 }
 

@@ -53,7 +53,7 @@ export function tiedGroups(services: readonly Service[]): string[] {
     const tied = members.find(isTied);
     const others = members.filter((service) => !isTied(service)).map(({ name }) => name);
     if (tied === undefined || others.length === 0) return [];
-    return `the folder of ${tied.name} also keeps ${
+    return `the bind mount of ${tied.name} also keeps ${
       others.join(" and ")
     } from moving and failing over, because they share volumes`;
   });

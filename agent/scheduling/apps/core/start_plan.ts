@@ -195,7 +195,7 @@ export class StartPlan {
     }
     // The only way to take a service with pinned folders off a drained node.
     if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
-    return `node "${closed.nodeName}" has its folder "${folder}" and is cordoned; uncordon it or, ${
+    return `node "${closed.nodeName}" has its directory "${folder}" and is cordoned; uncordon it or, ${
       howToLeave(request)
     }`;
   }

@@ -49,7 +49,7 @@ export function paceNotes(
   changes: readonly ServiceChange[],
 ): string[] {
   const forced = Object.entries(forcedOrders).map(([name, order]) =>
-    `${name} is updated one replica at a time, because there is no room for more` +
+    `${name} is updated one replica at a time, because the nodes have no capacity for more` +
     (order === "stop-first" ? "; each stops before its successor starts" : "")
   );
   const unrolled = services.filter(({ service, replicaIds }) =>

@@ -72,7 +72,11 @@ export class ProjectGuard {
     for (const [owner, other] of folders.home === undefined ? store.allFolders() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
       if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
-        throw refusal(action, "precondition", `this folder is the new home of "${owner}"; add -p ${owner}`);
+        throw refusal(
+          action,
+          "precondition",
+          `this is the new project directory of "${owner}"; add -p ${owner}`,
+        );
       }
     }
   }

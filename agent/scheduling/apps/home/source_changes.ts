@@ -78,7 +78,7 @@ function changeableRevision(
   const record = store.record(name);
   if (record === undefined || record.isRemoving) throw notFound(name);
   if (outcomeOf(name, record.revision, store) === undefined) {
-    throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends");
+    throw refusal(action, "precondition", "it is rolling out; wait until the rollout has finished");
   }
   const value = store.revision(name, record.revision);
   if (value === undefined) throw notReceived(action, record.revision);

@@ -76,5 +76,5 @@ export function checkTokenSources(
 
 /** Throws `denied` unless a client is root on this node. */
 export function requireRoot(client: Principal | undefined, action: string): void {
-  if (!isRoot(client)) throw refusal(action, "denied", "only root on the node can do that, and no token");
+  if (!isRoot(client)) throw refusal(action, "denied", "only root on the node can do that, without a token");
 }

@@ -74,7 +74,7 @@ export function checkSpawn(
   throw refusal(
     `use "${found.slice(0, 256)}"`,
     "denied",
-    "it has files of a project, which are closed to tokens; run this as root on the node",
+    "it has files of a project, which tokens cannot access; run this as root on the node",
   );
 }
 

@@ -74,7 +74,7 @@ export async function checkEditedFiles(
       action,
       "precondition",
       `${local.path} has changed, and a service has written its copy; nothing is merged. ` +
-        `Add ${flagsFor([local], "keep")} to go on with that copy, or fetch it with ` +
+        `Add ${flagsFor([local], "keep")} to keep using that copy, or fetch it with ` +
         `"hypercore cp ${application}/${mountName(local)} FILE"; with :ro, each deploy replaces the file`,
     );
   }));
@@ -100,7 +100,7 @@ export async function inspectOwnFile(
   manager: FilledFilesOptions["manager"],
 ): Promise<{ isWritten: boolean; digests: string[] }> {
   // Any token can name such a file in a deployment, and test its guesses by the answer.
-  if (isOfCoveredFolder(volume)) throw refusal(`compare "${path}"`, "denied", "it is in a covered folder");
+  if (isOfCoveredFolder(volume)) throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
   const root = (await manager.volumes()).find(({ name }) => name === volume)?.path;
   if (root === undefined) throw notFound(volume);
   return await inspectSeededFile(root, path);

@@ -62,7 +62,7 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
       "precondition",
       `${open.map((each) => changeText(each, proposal)).join("; ")}; add ${
         flagsFor(open, "keep")
-      } to go on with the ` +
+      } to keep using the ` +
         `present data, or ${flagsFor(open, "switch")} to use the other source without it${
           procedureText(open, proposal)
         }`,
@@ -87,7 +87,7 @@ export function outdatedProblem(folders: AppFolders | undefined): string | undef
   const names = Object.keys(folders?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
   const commands = names.map((name) => `hypercore volume remove ${name}`).join("; ");
-  return 'it has returned to Docker, so its volumes here are outdated; repeat "down --to-docker" if that was interrupted, ' +
+  return 'it was migrated back to Docker, so its volumes here are outdated; repeat "down --to-docker" if that was interrupted, ' +
     `or else delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
 }
 
@@ -104,7 +104,7 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   );
   if (open.some(({ kind }) => kind === "docker")) {
     throw refuse(
-      "its move from Docker was interrupted or still runs, so only Docker has all its data; " +
+      "its migration from Docker was interrupted or is still running, so only Docker has all its data; " +
         '"hypercore up --from-docker" copies it again, and --no-from-docker deletes the copies here and starts without that data',
     );
   }
@@ -114,7 +114,7 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
     );
     if (users.length === 0) continue;
     throw refuse(
-      `the copy of ${origin.path} to the volume ${origin.volume} was interrupted or still runs; deploy again from that project, or add ${
+      `the copy of ${origin.path} to the volume ${origin.volume} was interrupted or is still running; deploy again from that project, or add ${
         flagsFor(users, "switch")
       } to use a volume that may be empty or outdated`,
     );
@@ -170,7 +170,7 @@ export function requireSentFiles({ services, sources, action }: Proposal, presen
     action,
     "precondition",
     `the last deploy sent files in ${paths}, and this checkout has none there; add them, ` +
-      `or add ${flagsFor(emptied, "switch")} to replace them by an empty folder`,
+      `or add ${flagsFor(emptied, "switch")} to replace them with an empty directory`,
   );
 }
 
@@ -206,7 +206,7 @@ function requireRestingFolders(
     `${mountName(busy[0])} writes to ${
       realPathOf(busy[0].guard.mount!, folders)
     }, and would get a copy instead; ` +
-      `to take the data along, run "hypercore down ${application}", and then deploy from the folder that has it, ` +
+      `to take the data along, run "hypercore down ${application}", and then deploy from the directory that has it, ` +
       `with --no-in-place ${flagsFor(busy, "switch")}`,
   );
 }
@@ -217,7 +217,7 @@ function procedureText(changes: readonly SourceChange[], { application, folders 
   if (leaving.length === 0) return "";
   const commands = Array.from(
     new Set(leaving.map(({ guard }) => guard.mount!.source)),
-    (volume) => `"hypercore volume export ${volume} | tar -xp --numeric-owner -C NEW_FOLDER"`,
+    (volume) => `"hypercore volume export ${volume} | tar -xp --numeric-owner -C NEW_DIR"`,
   );
   return `; to take the data along, first run "hypercore down ${application}" and ${
     commands.join(" and ")

@@ -31,7 +31,7 @@ export function checkSources(
   };
   require(
     [localMounts, copies, declared, choices].every(({ length }) => length <= MAX_FOLDERS),
-    `it has more than ${MAX_FOLDERS} folders`,
+    `it has more than ${MAX_FOLDERS} directories`,
   );
   require(declared.every(({ mount }) => mount !== undefined), "a declared volume needs a mount");
   const texts = [

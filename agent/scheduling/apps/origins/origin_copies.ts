@@ -57,7 +57,11 @@ export class OriginCopies {
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
     if (lock.kind === "held") {
-      throw refusal(action, "unavailable", "another deployment is copying its data; wait for its end");
+      throw refusal(
+        action,
+        "unavailable",
+        "another deployment is copying its data; wait until it has finished",
+      );
     }
     // The stream of a client that has died is not read to its end.
     const released = (signal.aborted ? Promise.resolve() : once(signal, "abort")).then(() => lock.release());
@@ -72,7 +76,7 @@ export class OriginCopies {
       }));
       const origins = [...await this.#discard(before, { ...call, sources, action }), ...added];
       if (origins.length > MAX_FOLDERS) {
-        throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders`);
+        throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} directories`);
       }
       return { ...before, origins, copyId };
     });
@@ -93,7 +97,7 @@ export class OriginCopies {
   /** See `AppService.MarkOutdated`. Throws `precondition` if the application exists. */
   async markOutdated({ application, volumes }: MarkOutdatedRequest, call: Call): Promise<void> {
     const { store, volumeRecords } = this.#options;
-    const action = `give up the volumes of "${application.slice(0, 64)}"`;
+    const action = `discard the volumes of "${application.slice(0, 64)}"`;
     checkAppName(application, action);
     await this.#update(application, { ...call, action }, (before) => {
       if (store.releases(application).length > 0) throw refusal(action, "precondition", "it is deployed");

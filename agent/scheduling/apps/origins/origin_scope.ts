@@ -13,7 +13,7 @@ export const ORIGIN_FIELDS: FieldRules = [
     volume: ({ volume }, scope) => scope.requireResource("volume", volume),
     kind({ kind, volume }) {
       if (kind !== "project") {
-        throw denied("fill volume", volume, "only folders of the project can be copied");
+        throw denied("fill volume", volume, "only directories of the project can be copied");
       }
     },
     ...all("free", "path digest"),

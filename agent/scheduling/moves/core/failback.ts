@@ -40,11 +40,11 @@ export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): Ho
 /** Returns what must be true before the wait of a group that is away begins; undefined if nothing. */
 export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: Whereabouts): string | undefined {
   if (seen.isMovedAway) return "it is moved back";
-  if (seen.isCordoned) return "the home is no longer cordoned";
-  if (!seen.isWell) return "both nodes are well";
+  if (seen.isCordoned) return "the home node is no longer cordoned";
+  if (!seen.isWell) return "both nodes are healthy";
   if (seen.isIdle) return "it runs, with a restart policy";
   // The move to a new home makes its copies, or says why it cannot.
-  if (!seen.isInSync && arrivedAtMs > 0) return "the home's copy is in sync";
+  if (!seen.isInSync && arrivedAtMs > 0) return "the home node's copy is in sync";
 }
 
 /** Returns the time for which nothing may be awaited before a group returns; `firstMs` after one failure. In milliseconds. */

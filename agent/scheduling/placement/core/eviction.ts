@@ -75,9 +75,9 @@ export class Departures {
 
 const REFUSALS = {
   idle: "the other instance is not healthy",
-  leaving: "the other instance is about to end",
-  absent: "the other instance has ended",
-  silent: "the node of the other instance does not answer",
+  leaving: "the other instance is about to stop",
+  absent: "the other instance has stopped",
+  silent: "the node of the other instance does not respond",
   down: "the node of the other instance is unreachable",
 };
 

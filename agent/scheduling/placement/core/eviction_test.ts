@@ -9,7 +9,7 @@ Deno.test("two instances that want to end in favor of each other both stay", () 
   for (const dialogue of dialogues) {
     assert.equal(
       dialogue.next({ answer: answers.pop(), nowMs: 1 }).value,
-      "the other instance is about to end",
+      "the other instance is about to stop",
     );
   }
   assert.deepEqual(nodes.map((node) => node.presenceOf("web")), ["serving", "serving"]);

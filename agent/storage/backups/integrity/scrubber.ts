@@ -111,7 +111,7 @@ export class Scrubber implements AsyncDisposable {
       if (Math.abs(nowMs() - lastMs) >= ROUND_MS) {
         lastMs = nowMs();
         await this.round().catch((error) => {
-          if (!signal.aborted) log.warn("cannot scrub backups", { reason: reasonOf(error) });
+          if (!signal.aborted) log.warn("cannot check the backups for damage", { reason: reasonOf(error) });
         });
       }
       await nextTick(POLL_MS, signal);
@@ -196,7 +196,7 @@ export class Scrubber implements AsyncDisposable {
     const { backupRecords, log } = this.#options;
     this.#closing.signal.throwIfAborted();
     const reason = reasonOf(error);
-    log.warn("cannot scrub the backups of a volume", {
+    log.warn("cannot check the backups of a volume for damage", {
       volume: this.#nameOf(place),
       node: place.nodeName,
       reason,

@@ -177,7 +177,7 @@ function* reconcile(
   if (newest === undefined || isOutdated(newest.stamp, value)) {
     const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
     if (awaited !== undefined) {
-      return `its copy on node "${value.holderName}" was rolled back to older data, and node "${awaited}" does not answer; ` +
+      return `its copy on node "${value.holderName}" was rolled back to older data, and node "${awaited}" does not respond; ` +
         `start that node, or ${adviseNodeLost(awaited)}`;
     }
   }

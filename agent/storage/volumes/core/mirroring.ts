@@ -195,19 +195,19 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
 
 /** Warning about a volume whose file system cannot be repaired unattended. */
 export const DAMAGE_WARNING =
-  "its file system is damaged, and mounted read-only; docs/guides/mirrors.md has the repair";
+  "its file system is damaged, and mounted read-only; docs/guides/mirrors.md explains the repair";
 
 /** Returns a warning for each problem of a mirrored volume that needs an operator. */
 export function mirrorWarnings(register: Register): string[] {
   if (!hasImage(register)) return [];
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
   const remedy = growsByItself(register)
-    ? "it grows when all its copies are in sync and their disks have more room"
+    ? "it grows when all its copies are in sync and their disks have more free space"
     : `run "hypercore volume set ${register.name} --size SIZE"`;
   return [
     ...isDamaged ? [DAMAGE_WARNING] : [],
     ...differingBlocks > 0
-      ? [`its copies differ in ${differingBlocks} blocks; docs/guides/mirrors.md has the repair`]
+      ? [`its copies differ in ${differingBlocks} blocks; docs/guides/mirrors.md explains the repair`]
       : [],
     ...isNearlyFull ? [`it is nearly full; ${remedy}`] : [],
   ];
