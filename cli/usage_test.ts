@@ -151,16 +151,6 @@ Deno.test("every flag of the Go original is accepted", async () => {
   }
 });
 
-Deno.test("help has everyday commands first, and the connection's flags last", async () => {
-  const { out } = await runCli(["--help"]);
-  assert.match(out, /^Everyday:\n {2}up /m);
-  assert.doesNotMatch(out, /^Commands:/m, "each command needs a group in cli/commands/help.ts");
-  assert.match(
-    (await runCli(["up", "--help"])).out,
-    /Examples:\n.*Options:\n {2}-f, .*Connection:\n.*--api /s,
-  );
-});
-
 Deno.test("ls and rm are list and remove everywhere", async () => {
   for (const group of ["image", "token", "join-token", "volume", "secret", "context"]) {
     assert.match((await runCli([group, "--help"])).out, /list, ls .*remove, rm /s);

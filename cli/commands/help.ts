@@ -1,15 +1,56 @@
-import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@commander-js/extra-typings";
-import { MOVED_COMMANDS } from "./spellings.ts";
+import { type CommandUnknownOpts, Help, type HelpConfiguration, Option } from "@commander-js/extra-typings";
 
-/** The program's commands by heading, in the order of `--help`. */
-const COMMAND_GROUPS = {
-  "Everyday:": "up deploy ps logs exec run restart stop start down pull build config apps dashboard",
-  "Applications and workloads:":
-    "spawn list scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
-  "Data:": "volume backup secret image login logout",
-  "Cluster:": "check node settings webhook gossip",
-  "Access and trust:": "context token certificates audit policy proof beacon",
-  "This machine:": "install upgrade uninstall agent completion version help",
+/** Text of `hypercore --help`. help_test.ts checks that it names every command, and fits into 40 lines of 80 columns. */
+const OVERVIEW = `Usage: hypercore [options] <command>
+
+Runs Docker Compose projects on several machines (nodes), with failover.
+
+Run a project, in the directory of its Compose file:
+  up                    start or update the services, like docker compose up -d
+  ps                    list the running containers
+  logs                  print the services' logs
+  exec, run             run a command in a running container, or in a new one
+  stop, start, restart  stop, start or restart services
+  rollback              go back to the previous revision
+  down                  remove the services, and keep their volumes
+
+Watch the cluster and protect its data:
+  check                 show whether everything is running and backed up
+  apps, ls              list the applications (deployed projects), or show one
+  dashboard             print a login link for the web dashboard
+  backup                create, list and restore backups, also offsite
+  cp                    copy files to or from a container, or out of a backup
+
+Manage machines and single containers:
+  install, upgrade      install or upgrade Hypercore as a systemd service
+  node                  list, add, drain and remove nodes
+  spawn                 start one container or microVM without a Compose file
+  agent, cluster        run the daemon; also: cluster spawn|list|logs|stop
+
+More commands:
+  projects              deploy, build, pull, config, scale, update, checkout,
+                        remove
+  containers            list, inspect, stats, events, attach, port-forward,
+                        kill, move, extend
+  data and images       volume, secret, image, login, logout
+  cluster-wide          settings, certificates, webhook, policy, beacon, proof,
+                        gossip
+  access                context, token, audit
+  this program          uninstall, completion, version, help
+
+As in Docker Compose, these options go before the command: -f, -p, --profile,
+--env-file, --project-directory, --ansi, --progress.
+Run "hypercore COMMAND --help" for a command's options and examples.
+`;
+
+/** The subcommands of `node` by heading, in the order of its `--help`. */
+const NODE_GROUPS = {
+  "Show nodes:": "list info",
+  "Add nodes:": "add join-token join",
+  "Maintain and remove nodes:": "drain cordon uncordon remove lost leave",
+  "Give workloads access to this machine:": "allow disallow",
+  "Verify and ban nodes:": "identity attest revoke review confirm discard",
+  "Help:": "help",
 };
 const CONNECTION_FLAGS = [
   "context",
@@ -24,8 +65,7 @@ const CONNECTION_FLAGS = [
 
 /** Command lines without the program's name, by command. */
 const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
-  hypercore: ["up", "logs -f web", "exec db sh", "-p shop ps", "spawn nginx:1 --name web -p 8080:80"],
-  up: ["up", "up --pull always web", "up --build --remove-orphans"],
+  up: ["up", "up --pull always web", "up --from-docker --copies 2 --backup every=1h"],
   deploy: ["deploy", "deploy -f compose.prod.yaml -p shop --dry-run"],
   ps: ["ps", "ps shop", "ps -A"],
   logs: ["logs -f --tail 10 web", "logs --since 1h shop/db"],
@@ -34,16 +74,33 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   stop: ["stop", "stop -t 30s db", "stop shop/worker"],
   start: ["start", "start shop/worker"],
   kill: ["kill worker", "kill -s HUP proxy"],
-  down: ["down", "down -v"],
+  down: ["down", "down -v", "down --to-docker"],
   scale: ["scale web=3", "scale shop/web=3 shop/worker=0"],
   spawn: ["spawn nginx:1 --name web -p 8080:80", "spawn redis:7 -v cache:/data -m 1g --cpus 2"],
-  cp: ["cp web:/etc/nginx/nginx.conf ."],
+  cp: ["cp web:/etc/nginx/nginx.conf .", "cp --at latest web:/uploads/logo.png ."],
+  backup: ["backup shop", "backup list shop", "backup restore shop --at 2026-01-31T12:00:00Z"],
+  node: ["node add root@10.0.0.2", "node list", "node drain n2"],
   extend: ["extend sandbox", "extend sandbox --ttl 1h"],
   "port-forward": ["port-forward db 5432", "port-forward shop/admin 8080:80"],
 };
 
-/** Layout of `--help`: commands in groups, a command's own flags before those of the connection, and examples. */
+/** What the `--help` of a top-level command says after its description. */
+const NOTES: Readonly<Record<string, string>> = {
+  backup: 'If the application is named like one of the commands below, use "backup create NAME".',
+  agent:
+    "Each option can also be set as HYPERCORE_<FLAG>, such as HYPERCORE_DATA_DIR, or in the file given by --config.",
+};
+
+/** Layout of `--help`: the overview of the program, a command's own flags before those of the connection, and examples. */
 export const HELP: HelpConfiguration = {
+  minWidthToWrap: 30,
+  formatHelp(command, helper) {
+    if (command.parent === null) return OVERVIEW;
+    const sections = Help.prototype.formatHelp.call(helper, command, helper).trimEnd().split("\n\n");
+    // Commander lists the subcommands last, where the flags would hide them.
+    const rank = (section: string) => Number(/^(Options|Connection):/.test(section));
+    return `${sections.sort((a, b) => rank(a) - rank(b)).join("\n\n")}\n`;
+  },
   subcommandTerm: (command) => [command.name(), ...command.aliases()].join(", "),
   groupItems<T extends CommandUnknownOpts | Option>(_all: T[], items: T[], headingOf: (item: T) => string) {
     const has = (name: string) => items.some((item) => item.name() === name);
@@ -53,11 +110,10 @@ export const HELP: HelpConfiguration = {
       ? has("api")
         ? [["Options:", []], ["Connection:", CONNECTION_FLAGS.filter((name) => !hasOwnGroup(name))]]
         : []
-      : has("deploy")
-      ? Object.entries(COMMAND_GROUPS).map(([heading, names]) => [heading, names.split(" ")])
+      : has("drain")
+      ? Object.entries(NODE_GROUPS).map(([heading, names]) => [heading, names.split(" ")])
       : [];
-    const others = items.filter((item) => !groups.some(([, names]) => names.includes(item.name())))
-      .filter((item) => !(has("deploy") && MOVED_COMMANDS.has(item.name())));
+    const others = items.filter((item) => !groups.some(([, names]) => names.includes(item.name())));
     return new Map([
       ...groups.map(([heading, names]) =>
         [heading, names.flatMap((name) => items.filter((item) => item.name() === name))] as const
@@ -66,8 +122,9 @@ export const HELP: HelpConfiguration = {
     ]);
   },
   commandDescription(command) {
-    const examples = command.parent?.parent ? [] : EXAMPLES[command.name()] ?? [];
-    const lines = examples.map((example) => `\n  hypercore ${example}`).join("");
-    return command.description() + (lines && `\n\nExamples:${lines}`);
+    if (command.parent?.parent) return command.description();
+    const examples = (EXAMPLES[command.name()] ?? []).map((example) => `\n  hypercore ${example}`).join("");
+    return [command.description(), NOTES[command.name()], examples && `Examples:${examples}`]
+      .filter(Boolean).join("\n\n");
   },
 };

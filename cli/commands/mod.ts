@@ -34,12 +34,7 @@ import { addSpellings } from "./spellings.ts";
 export function buildProgram(io: Io, finish: Finish): Command {
   const program = emptyProgram();
   program
-    .version(versionText(), "-V, --version", "print the version")
-    .addHelpText(
-      "after",
-      "\nIn the folder of a Compose file, commands take the names of its services.\n" +
-        "Flags can also be set as HYPERCORE_<FLAG>, or in the TOML file given by --config.",
-    );
+    .version(versionText(), "-V, --version", "print the version");
 
   const agent = addAgentCommand(program, io, finish);
   for (const parent of [program, agent]) {
@@ -63,9 +58,9 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addInstallCommands(program, io, finish);
   addUpgradeCommands(program, io, finish);
 
-  program.command("version").description("print version, build and runtime")
+  program.command("version").description("print Hypercore's version, build and runtime")
     .addOption(jsonOption())
-    .addOption(onlyFlag(new Option("--short", "print only the number")))
+    .addOption(onlyFlag(new Option("--short", "print only the version number")))
     .addOption(onlyFlag(new Option("-f, --format <format>").choices(["pretty", "json"]).hideHelp()))
     .action(async ({ json, short, format }) => {
       const info = versionInfo();
@@ -74,7 +69,9 @@ export function buildProgram(io: Io, finish: Finish): Command {
       finish(exitCode.ok);
     });
   program.command("completion").description("print a completion script for a shell")
-    .addArgument(new Argument("<shell>", "which shell").choices(["bash", "zsh", "fish"] as const))
+    .addArgument(
+      new Argument("<shell>", "the shell to print the script for").choices(["bash", "zsh", "fish"] as const),
+    )
     .action(async (shell) => {
       const { completionScript } = await import("./completion.ts");
       await io.out(completionScript(program, shell));

@@ -25,7 +25,6 @@ export function emptyProgram(): Command {
   return addProjectOptions(new Command("hypercore"))
     .addOption(ansiOption())
     .addOption(progressOption())
-    .description("Leaderless container orchestrator: every node runs the same agent.")
     .configureHelp(HELP)
     .enablePositionalOptions();
 }

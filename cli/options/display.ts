@@ -5,7 +5,11 @@ import { onlyFlag } from "./settings.ts";
 /** `--ansi` of Docker Compose. */
 export function ansiOption() {
   return onlyFlag(
-    new Option("--ansi <when>", "use colors, and redraw lines").choices(["auto", "never", "always"]),
+    new Option("--ansi <when>", "when to use colors and redraw progress lines").choices([
+      "auto",
+      "never",
+      "always",
+    ]),
   );
 }
 

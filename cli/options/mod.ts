@@ -71,17 +71,17 @@ export function accumulated<const Flags extends string, T>(
 
 /** `--config`: TOML file with values of flags. For all commands. */
 export function configOption() {
-  return new Option("--config <file>", "TOML file with any of these flags as keys");
+  return new Option("--config <file>", "read flags from this TOML file, with the flag names as keys");
 }
 
 /** `--json`: output as JSON. For all commands with output. */
 export function jsonOption() {
-  return new Option("--json", "print JSON");
+  return new Option("--json", "print the output as JSON");
 }
 
 /** Returns the flag of the commands that change an application. */
 export function verboseOption() {
-  return new Option("--verbose", "print every note, also those that need no action");
+  return new Option("--verbose", "print all notes, including those that need no action");
 }
 
 /** Options of all client commands: address and credentials of the agent's API. */
@@ -114,17 +114,29 @@ export function addProjectOptions(command: Command): Command {
     .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", String)))
     .addOption(
       onlyFlag(
-        new Option("-p, --project-name <name>", "name of the application (default: the folder's name)"),
+        new Option(
+          "-p, --project-name <name>",
+          "name of the application (default: the name of the project's directory)",
+        ),
       ),
     )
     .addOption(
       onlyFlag(
-        new Option("--project-directory <dir>", "the project's folder (default: that of the first file)"),
+        new Option(
+          "--project-directory <dir>",
+          "the project's directory (default: the directory of the first Compose file)",
+        ),
       ),
     )
     .addOption(onlyFlag(collected("--profile <name>", "also enable the services with this profile", String)))
     .addOption(
-      onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", String)),
+      onlyFlag(
+        collected(
+          "--env-file <file>",
+          "file with variables to substitute in the Compose files (default: .env)",
+          String,
+        ),
+      ),
     );
   return command;
 }
@@ -143,7 +155,7 @@ export function impliedOption<const Flags extends string>(flags: Flags) {
 export function graceOption() {
   return parsed(
     "-t, --grace <duration>",
-    "wait before SIGKILL, e.g. 10s (default: the workload's own)",
+    "how long to wait for a workload to stop before killing it, e.g. 10s (default: the workload's stop timeout)",
     parseStopTimeout,
   );
 }
@@ -159,7 +171,7 @@ export const DEFAULT_DATA_DIR = "/var/lib/hypercore";
 function grpcBindAddrOption() {
   return parsed(
     "--grpc-bind-addr <host:port>",
-    "address of the agent's API",
+    "address of the agent's API, if --api is not given",
     (text) => formatHostPort(parseHostPort(text)),
   )
     .default(DEFAULT_API);
@@ -167,7 +179,10 @@ function grpcBindAddrOption() {
 
 /** `--api`: address of the agent's API as host:port or URL. */
 export function apiOption() {
-  return new Option("--api <url>", "the agent's API as host:port, https://host:port or ssh://user@host");
+  return new Option(
+    "--api <url>",
+    "address of the agent to connect to: host:port, https://host:port or ssh://user@host",
+  );
 }
 
 /** `--api-ca`: certificate authority of the agent's API. */
@@ -179,7 +194,7 @@ export function apiCaOption() {
 export function apiPinOption() {
   return parsed(
     "--api-pin <pin>",
-    "public key pin of the agent's certificate, as `node info` on its node prints it",
+    "trust the agent's self-signed certificate if it has this public key hash, which `node info` prints on that node",
     (text) => {
       if (!isPin(text)) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
       return text;
@@ -191,15 +206,16 @@ export function apiPinOption() {
 export function tokenOption() {
   return new Option(
     "--token <token>",
-    "the agent's API token; HYPERCORE_TOKEN keeps it out of process lists",
+    "API token; set HYPERCORE_TOKEN instead to keep it out of the process list",
   );
 }
 
 /** `--data-dir`: data directory of the agent, which contains its API token. */
 export function dataDirOption() {
-  return new Option("--data-dir <dir>", "data directory of the agent; contains its token").default(
-    DEFAULT_DATA_DIR,
-  );
+  return new Option("--data-dir <dir>", "data directory of the local agent, from which the API token is read")
+    .default(
+      DEFAULT_DATA_DIR,
+    );
 }
 
 /**
@@ -207,7 +223,7 @@ export function dataDirOption() {
  * context add`.
  */
 function contextOption() {
-  return new Option("--context <context>", "cluster, as stored by `hypercore context add`");
+  return new Option("--context <context>", "connect to this cluster, saved with `hypercore context add`");
 }
 
 /**
@@ -238,8 +254,10 @@ export function addLocalOptions(command: Command) {
 /** Adds a client command that takes a workload's id as an argument or by `--id`. */
 export function workloadCommand(parent: Command, name: string) {
   return clientCommand(parent, name)
-    .argument("[id]", "id or name")
-    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId));
+    .argument("[id]", "id or name of the workload")
+    .addOption(
+      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
+    );
 }
 
 /**
@@ -272,6 +290,7 @@ export interface ConsentOptions {
 
 /** Returns the flag `--grant`. */
 export function grantOption() {
-  const description = "with --yes, allow this item even if a workload could have written the project's files";
+  const description =
+    "with --yes: grant this specific access, even though a workload may have modified the project's files to request it";
   return onlyFlag(collected("--grant <kind:name>", description, String));
 }

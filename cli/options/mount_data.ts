@@ -6,7 +6,7 @@ import { onlyFlag } from "./settings.ts";
 export function mountDataOption() {
   return onlyFlag(collected(
     "--mount-data <service:path=choice>",
-    'if the source of this mount has changed, "keep" its data or "switch" to the other source',
+    'when the source of a service\'s mount has changed: "keep" goes on using the current volume, "switch" mounts the new source without the current data',
     parseMountData,
   ));
 }

@@ -20,20 +20,20 @@ const MAX_AGE_MS = 10 * 365 * 86_400_000;
 export function addAccessCommands(program: Command, io: Io, finish: Finish): void {
   addTokenCommands(program, io, finish);
   const certificates = clientCommand(program, "certificates")
-    .description("list the domains of workloads and their certificates")
+    .description("list the workloads' domains and their HTTPS certificates")
     .addOption(jsonOption())
     .action(async (options) => {
       const { certificates } = await import("./certificates.ts");
       finish(await certificates(options, io));
     });
-  clientCommand(certificates, "renew").description("order the certificate of a domain now")
-    .argument("<domain>", "as listed by `certificates`")
+  clientCommand(certificates, "renew").description("request a new HTTPS certificate for a domain now")
+    .argument("<domain>", "a domain that `certificates` lists")
     .action(async (domain, options) => {
       const { certificatesRenew } = await import("./certificates.ts");
       finish(await certificatesRenew(domain, options, io));
     });
   clientCommand(certificates, "replace-key").description(
-    "replace the key of the cluster's ACME account",
+    "replace the key of the cluster's account at the certificate authority (ACME)",
   )
     .addOption(jsonOption())
     .action(async (options) => {
@@ -41,19 +41,19 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
       finish(await certificatesReplaceKey(options, io));
     });
   clientCommand(program, "audit")
-    .description("print who did what, on all nodes")
+    .description("print the audit log of all nodes: who did what, and when")
     .option("--node <node>", "only the entries of this node, by name or id")
     .addOption(
       parsed(
         "--since <duration>",
-        "only newer entries, e.g. 30m, 12h or 7d",
+        "only entries newer than this, e.g. 30m, 12h or 7d",
         (text) => parseDuration(text, { minMs: 0, maxMs: MAX_AGE_MS }),
       ),
     )
     .addOption(
       parsed(
         "-n, --tail <entries>",
-        "number of entries (default: 1000)",
+        "print this many of the newest entries (default: 1000)",
         (text) => parseInteger(text, 1, MAX_AUDIT_ENTRIES),
       ),
     )
@@ -66,37 +66,41 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
 
 function addTokenCommands(program: Command, io: Io, finish: Finish): void {
   const token = program.command("token").description("create, list and remove API tokens");
-  clientCommand(token, "create").description("print a new API token, valid on every node")
+  clientCommand(token, "create").description("create and print an API token that is valid on every node")
     .argument("<name>", "name of the person or program that uses the token")
     .addOption(
-      new Option("--role <role>", "what it permits; each role includes those before it")
+      new Option("--role <role>", "what the token may do; each role includes the roles listed before it")
         .choices(["read", "operate", "admin"] as const).makeOptionMandatory(),
     )
     .option(
       "--scope <names>",
-      "only for these applications or workloads, e.g. shop, 'shop-*' or 'shop,shop-*'",
+      "limit the token to these applications or workloads, e.g. shop, 'shop-*' or 'shop,shop-*'",
     )
     .addOption(
       collected(
         "--domain <name>",
-        "with --scope: a domain (with and without www) or wildcard that they may use",
+        "with --scope: a domain (with and without www) or wildcard that the token's workloads may serve",
         String,
       ),
     )
     .addOption(
-      collected("--port <ports>", "with --scope: host ports besides 80 and 443, e.g. 9000-9099", String),
+      collected(
+        "--port <ports>",
+        "with --scope: host ports that the token's workloads may use besides 80 and 443, e.g. 9000-9099",
+        String,
+      ),
     )
     .addOption(
       collected(
         "--image <pattern>",
-        "with --scope: images that these workloads may run, e.g. 'ghcr.io/shop/*'",
+        "with --scope: images that the token's workloads may run, e.g. 'ghcr.io/shop/*'",
         String,
       ),
     )
     .addOption(
       parsed(
         "--ttl <duration>",
-        "time until it expires, e.g. 12h or 30d (default: never)",
+        "how long the token is valid, e.g. 12h or 30d (default: forever)",
         (text) => parseDuration(text, { minMs: 1_000, maxMs: MAX_AGE_MS }),
       ),
     )
@@ -119,7 +123,9 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       finish(await tokenRemove(name, options, io));
     });
   clientCommand(token, "replace-key")
-    .description("replace the key of the agents' own certificates, and print its pin for --api-pin")
+    .description(
+      "replace the key of the API's self-signed TLS certificates, and print the new value for --api-pin",
+    )
     .addOption(jsonOption())
     .action(async (options) => {
       const { replaceApiKey } = await import("./token.ts");

@@ -18,7 +18,7 @@ export interface EntryFlags {
 export function floatingAddressOption() {
   return collected(
     "--floating-address <ip>",
-    "unused address of the LAN, which one live node at a time holds for clients",
+    "unused IP address in the LAN for visitors; another node takes it over when its node dies",
     parseFloatingAddress,
   );
 }
@@ -27,7 +27,7 @@ export function floatingAddressOption() {
 export function entryCommandOption() {
   return parsed(
     "--entry-command <file>",
-    "program that points DNS records or a cloud's floating address at live nodes",
+    "program that Hypercore runs to point DNS records or a cloud's floating IP address at live nodes",
     (text) => {
       // The path goes into the service's settings, and into a command of `node add`.
       if (/^\/[\w./+@:-]+$/.test(text)) return text;

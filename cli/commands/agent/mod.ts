@@ -15,12 +15,32 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
   const agent = program.command("agent");
   const readAgentOptions = addAgentOptions(agent);
   agent.alias("cluster")
-    .description("run this node's agent")
-    .argument("[address]", "address of a member to join")
-    .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
-    .addOption(onlyFlag(new Option("--release-folders", "remove the paths of covered folders, and exit")))
-    .addOption(onlyFlag(new Option("--guard-folders", "keep jobs from seeing them empty (for systemd)")))
-    .addOption(onlyFlag(new Option("--self-test", "check that this executable works here, and exit")))
+    .description("run the agent, Hypercore's daemon, in the foreground")
+    .argument("[address]", "address of a node of the cluster to join")
+    .addOption(
+      onlyFlag(
+        new Option("--stop-workloads", "stop the workloads that an earlier agent left running, and exit"),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--release-folders",
+          "remove the mounts of managed directories from this machine, and exit",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--guard-folders",
+          "make managed directories fail instead of looking empty while they are not mounted (run by systemd)",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(new Option("--self-test", "check that this executable works on this machine, and exit")),
+    )
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {

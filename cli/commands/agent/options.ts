@@ -81,27 +81,38 @@ function addApiOptions(command: Command) {
   return command
     .addOption(configOption())
     .addOption(
-      parsed("--grpc-bind-addr <host:port>", "API: gRPC, gRPC-Web, Connect", parseHostPort)
+      parsed(
+        "--grpc-bind-addr <host:port>",
+        "listen address of the API (gRPC, gRPC-Web and Connect)",
+        parseHostPort,
+      )
         .default(parseHostPort(DEFAULT_API), DEFAULT_API),
     )
     .addOption(
-      parsed("--http-bind-addr <host:port>", "plain HTTP API, health, metrics", parseHostPort)
+      parsed(
+        "--http-bind-addr <host:port>",
+        "listen address of the plain HTTP API, the health endpoint and the metrics",
+        parseHostPort,
+      )
         .default(parseHostPort("127.0.0.1:8001"), "127.0.0.1:8001"),
     )
     .addOption(
       new Option(
         "--api-tls-cert <file>",
-        "certificate of both APIs (default: the agent generates one, except on loopback)",
+        "TLS certificate of the gRPC and HTTP APIs (default: self-signed, or no TLS on a loopback address)",
       ),
     )
     .addOption(new Option("--api-tls-key <file>", "private key of that certificate"))
     .addOption(
-      new Option("--token <token>", "API token (default: made at first start, kept in the data dir)"),
+      new Option(
+        "--token <token>",
+        "token that clients must send to the API (default: generated at the first start, and kept in the data directory)",
+      ),
     )
     .addOption(
       new Option(
         "--insecure",
-        "serve the API without a token or TLS; a node that has no cluster keys yet also lets any machine join without a join token",
+        "serve the API without a token or TLS; on a node without cluster keys, also let any machine join without a join token",
       ),
     );
 }
@@ -111,7 +122,10 @@ function addNodeOptions(command: Command) {
   return command
     .addOption(new Option("--data-dir <dir>", "directory for persistent data").default(DEFAULT_DATA_DIR))
     .addOption(
-      new Option("--data-mount <dir>", "mount point of that directory's disk, for which the agent waits"),
+      new Option(
+        "--data-mount <dir>",
+        "mount point of the disk that contains --data-dir; the agent waits until it is mounted",
+      ),
     )
     .addOption(
       new Option("--state-dir <dir>", "directory for runtime state, which a reboot may delete").default(
@@ -121,11 +135,17 @@ function addNodeOptions(command: Command) {
     .addOption(
       new Option(
         "--identity-key <file>",
-        "the node's Ed25519 key, made at first start (default: identity.key in the data dir)",
+        "file with the node's Ed25519 key, generated at the first start (default: identity.key in the data directory)",
       ),
     )
     .addOption(parsed("--node-name <name>", "name of this node (default: host name)", parseNodeName))
-    .addOption(collected("--tag <K=V>", "tag of this node", parsePair))
+    .addOption(
+      collected(
+        "--tag <K=V>",
+        "tag of this node, which placement constraints and policies can match",
+        parsePair,
+      ),
+    )
     .addOption(
       new Option("--log-level <level>", "level of the agent's own log").choices(
         ["debug", "info", "warn", "error"] as const,
@@ -151,7 +171,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       new Option(
         "--containerd-socket <path>",
-        "containerd's socket; the agent runs its own containerd if none answers at the first start (default: in the data dir)",
+        "socket of the containerd to use; if none responds there at the first start, the agent runs its own (default: in the data directory)",
       ),
     )
     .addOption(new Option("--containerd-ns <name>", "containerd namespace").default(DEFAULT_CONTAINERD_NS))
@@ -165,64 +185,74 @@ function addContainerOptions(command: Command) {
     .addOption(
       parsed(
         "--subnet <cidr>",
-        `network of the first node's workloads (initially ${DEFAULT_SUBNET}, if free); a node that joins gets one of this size`,
+        `subnet for the first node's workloads; nodes that join get subnets of the same size (default: ${DEFAULT_SUBNET}, if unused)`,
         parseSubnet,
       ),
     )
     .addOption(
       parsed(
         "--subnet-pool <cidr>",
-        `set the network from which joining and full nodes get subnets (initially ${DEFAULT_POOL}, if free)`,
+        `address range from which nodes get a subnet when they join or run out of addresses (default: ${DEFAULT_POOL}, if unused)`,
         parseSubnet,
       ),
     )
     .addOption(
       parsed(
         "--virtual-network <cidr>",
-        `/16 network of the addresses of services' names (initially the cluster's, or ${
+        `/16 range of the virtual IP addresses to which service names resolve (default: the cluster's range, or ${
           VIRTUAL_NETWORKS[0]
-        }, if free)`,
+        } if unused)`,
         parseSubnet,
       ),
     )
     .addOption(
       collected(
         "--dns <address>",
-        "name server of workloads that have none of their own (default: this machine's)",
+        "DNS server for workloads that do not set their own (default: this machine's DNS servers)",
         parseIpv4Address,
       ),
     )
     .addOption(
       collected(
         "--allow-mount <dir>",
-        "directory of this machine that workloads can mount, with everything in it",
+        "allow workloads to bind-mount this host directory and everything in it",
         parseAbsolute,
       ),
     )
     .addOption(
       collected(
         "--allow-device <device>",
-        "device that workloads can use: path, directory of devices, or CDI name, e.g. nvidia.com/gpu",
+        "allow workloads to use this device: a path, a directory of devices, or a CDI name such as nvidia.com/gpu",
         (text) => text,
       ),
     )
     .addOption(
-      collected("--cdi-dir <dir>", "CDI specifications (default: /etc/cdi, /var/run/cdi)", parseAbsolute),
+      collected(
+        "--cdi-dir <dir>",
+        "directory with Container Device Interface (CDI) specifications (default: /etc/cdi, /var/run/cdi)",
+        parseAbsolute,
+      ),
     )
     .addOption(
       new Option(
         "--userns <mode>",
-        "auto: workloads have user namespaces if this machine supports them; host: root in a workload is root on this machine",
+        "auto: run workloads in user namespaces if this machine supports them; host: root in a workload is root on this machine",
       ).choices(["auto", "host"] as const).default("auto" as const),
     )
     .addOption(
       collected(
         "--registry-mirror <host=url>",
-        "mirror tried before a registry",
+        "registry mirror to try before the registry itself",
         SETTINGS["registry-mirror"].parse,
       ),
     )
-    .addOption(collected("--insecure-registry <host>", "registry reached by plain HTTP", (text) => text))
+    .addOption(
+      collected(
+        "--insecure-registry <host>",
+        "pull from this registry over plain HTTP, without TLS",
+        (text) => text,
+      ),
+    )
     .addOption(
       parsed("--log-max-bytes <bytes>", "size at which a workload's log is rotated", parseBytes).default(
         16_777_216,
@@ -230,7 +260,11 @@ function addContainerOptions(command: Command) {
       ),
     )
     .addOption(
-      parsed("--log-max-files <count>", "rotated log files kept", (text) => parseInteger(text, 1, 100))
+      parsed(
+        "--log-max-files <count>",
+        "number of rotated log files to keep for each workload",
+        (text) => parseInteger(text, 1, 100),
+      )
         .default(2),
     );
 }
@@ -241,73 +275,73 @@ function addCapacityOptions(command: Command) {
     .addOption(
       parsed(
         "--vcpu-limit <count>",
-        "maximum number of allocated vCPUs (default: max(CPUs, 225))",
+        "total vCPUs that workloads may reserve on this node (default: the number of CPUs, but at least 225)",
         (text) => parseInteger(text, 1, 1_000_000),
       ),
     )
     .addOption(
       parsed(
         "--connection-share <percent>",
-        "share of the free conntrack entries that one workload may use; 100 for no check",
+        "percentage of the kernel's free connection tracking entries that one workload may use; 100 for no limit",
         (text) => parseInteger(text, 1, 100),
       ).default(50),
     )
     .addOption(
       parsed(
         "--disk-reserve <percent>",
-        "share of the disk that is kept free: a workload about to fill it is stopped; 0 for no check",
+        "percentage of the disk to keep free, by stopping a workload that is about to fill it; 0 turns this off",
         (text) => parseInteger(text, 0, 50),
       ).default(5),
     )
     .addOption(
       parsed(
         "--image-disk-limit <percent>",
-        "use of the disk above which unused images are deleted; 100 to keep them",
+        "delete unused images when the disk is fuller than this percentage; 100 keeps them",
         (text) => parseInteger(text, 1, 100),
       ).default(85),
     )
     .addOption(
       parsed(
         "--proof-interval <duration>",
-        "interval between signed records (proofs) of a workload's resource use, e.g. 30s or 5m",
+        "how often to sign a proof (a record of a workload's resource use), e.g. 30s or 5m",
         (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
       ).default(60_000, "60s"),
     )
     .addOption(
       parsed(
         "--failback-after <duration>",
-        "time for which this node must be well and in sync before the services whose home it is return",
+        "how long this node must be healthy and in sync after an outage before its services fail back to it",
         (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
       ).default(300_000, "5m"),
     )
     .addOption(
       new Option(
         "--cluster-policy <file>",
-        "policy of the cluster, read again when it changes and on SIGHUP",
+        "policy file that decides which workloads may run on which nodes; reloaded when it changes and on SIGHUP",
       ),
     )
     .addOption(
       new Option(
         "--policy-dir <dir>",
-        "folder with the policies that spawn --policy can name (default: policies in the data dir)",
+        "directory with the policy files that spawn --policy can name (default: policies in the data directory)",
       ),
     )
     .addOption(parsed(
       "--beacon-endpoint <url>",
-      "optional external registry for beacons (signed node measurements): http://, https:// or tcp://host:port",
+      "also send this node's beacon (its signed latency, price and reputation) to this http://, https:// or tcp:// address",
       parseRegistryEndpoint,
     ))
     .addOption(
       parsed(
         "--beacon-price <price>",
-        "price per GB on this node, in any currency",
+        "price per GB that this node advertises to placement policies, in any currency",
         (text) => parseDecimal(text, 0, MAX_PRICE),
       ).default(0),
     )
     .addOption(
       parsed(
         "--beacon-reputation <score>",
-        "initial reputation of this node, 0 to 1",
+        "reputation score with which this node starts, from 0 to 1; placement policies can rank nodes by it",
         (text) => parseDecimal(text, 0, 1),
       ).default(0.5),
     );
@@ -319,18 +353,21 @@ function addProxyOptions(command: Command) {
     .addOption(
       parsed(
         "--cluster-base-url <domain>",
-        `workloads answer at <name>.<domain> (default: the cluster's setting, or ${DEFAULT_BASE_URL})`,
+        `base domain of the workloads' URLs, which are <name>.<domain> (default: the cluster's setting, or ${DEFAULT_BASE_URL})`,
         SETTINGS["cluster-base-url"].parse,
       ),
     )
     .addOption(
-      new Option("--cluster-tls-cert <file>", "certificate of the workload proxy (port 80 stays plain)"),
+      new Option(
+        "--cluster-tls-cert <file>",
+        "TLS certificate with which the proxy serves workloads on all HTTP ports except 80",
+      ),
     )
     .addOption(new Option("--cluster-tls-key <file>", "private key of that certificate"))
     .addOption(
       collected(
         "--proxy-bind-addr <host>",
-        "address the proxy's host ports are opened on (default: all)",
+        "IP address on which the proxy listens for traffic to workloads (default: all addresses)",
         parseHost,
       ),
     )
@@ -339,7 +376,7 @@ function addProxyOptions(command: Command) {
     .addOption(
       collected(
         "--trusted-proxy <cidr>",
-        "load balancer whose X-Forwarded-* and Forwarded fields are trusted",
+        "trust the X-Forwarded-* and Forwarded headers from load balancers in this address range",
         SETTINGS["trusted-proxy"].parse,
       ),
     )
@@ -348,7 +385,7 @@ function addProxyOptions(command: Command) {
     .addOption(
       parsed(
         "--proxy-workers <count>",
-        "proxy threads; 0 for one, or one per CPU above four CPUs",
+        "number of proxy threads; 0 means one thread, or one per CPU on machines with more than four CPUs",
         (text) => parseInteger(text, 0, 256),
       ).default(0),
     );
@@ -360,17 +397,21 @@ function addCertificateOptions(command: Command) {
     .addOption(
       parsed(
         "--acme <authority>",
-        "HTTPS for the domains of workloads, with certificates of letsencrypt, letsencrypt-staging, or the authority with this directory URL, whose terms you accept",
+        "get HTTPS certificates for workloads' domains from letsencrypt, letsencrypt-staging or an ACME directory URL, and accept that authority's terms",
         SETTINGS.acme.parse,
       ),
     )
     .addOption(
-      parsed("--acme-email <address>", "contact address for the ACME account", SETTINGS["acme-email"].parse),
+      parsed(
+        "--acme-email <address>",
+        "contact email address for the account at the certificate authority",
+        SETTINGS["acme-email"].parse,
+      ),
     )
     .addOption(
       parsed(
         "--acme-eab <kid:key>",
-        "ACME external account binding, or @file",
+        "key id and key for ACME external account binding, which some certificate authorities require; or @file",
         (text) => text,
       ),
     )
@@ -378,14 +419,14 @@ function addCertificateOptions(command: Command) {
     .addOption(
       parsed(
         "--acme-dns-command <file>",
-        "program that creates DNS records, for wildcards and clusters that the authority cannot reach",
+        "program that creates the DNS records for ACME challenges; needed for wildcard certificates, and for clusters that the internet cannot reach",
         parseAbsolute,
       ),
     )
     .addOption(
       parsed(
         "--hsts <duration>",
-        "browsers use only HTTPS for domains with a certificate, for this time after each visit, e.g. 365d",
+        "tell browsers to use only HTTPS for this long (HSTS), on domains that have a certificate, e.g. 365d",
         parseHsts,
       ),
     );
@@ -395,7 +436,7 @@ function addCertificateOptions(command: Command) {
 export function advertiseOption() {
   return parsed(
     "--advertise-addr <ip[:port]>",
-    "address by which other members reach the node (default: that of its join); needed behind NAT",
+    "address at which the other nodes reach this node; needed behind NAT (default: detected when it joins)",
     parseAdvertiseAddress,
   );
 }
@@ -412,7 +453,7 @@ function addMembershipOptions(command: Command) {
     .addOption(
       collected(
         "--join <[token@]host[:port]>",
-        "member to join; see `node join-token create`",
+        "join the cluster of this node; `node join-token create` prints the value",
         parseJoin,
       ),
     )
@@ -426,34 +467,42 @@ function addMembershipOptions(command: Command) {
     )
     .addOption(advertiseOption())
     .addOption(
-      new Option("--profile <name>", "gossip timing").choices(["hypercore", "lan", "wan", "local"] as const)
+      new Option(
+        "--profile <name>",
+        "timing preset for gossip, which determines how fast a dead node is detected",
+      ).choices(["hypercore", "lan", "wan", "local"] as const)
         .default("hypercore" as const),
     )
-    .addOption(new Option("--encrypt <key>", "gossip key in base64, or @file (default: made at first start)"))
+    .addOption(
+      new Option(
+        "--encrypt <key>",
+        "key that encrypts gossip between nodes, in base64 or as @file (default: generated at the first start)",
+      ),
+    )
     .addOption(
       new Option(
         "--respawn-on-node-failure",
-        "when a node dies, also reschedule workloads started with spawn, not only replicas",
+        "when a node dies, restart its standalone workloads (from spawn) on other nodes too, as is always done for Compose services",
       ),
     )
     .addOption(
       new Option(
         "--respawn-quorum <rule>",
-        "reschedule only while more than half of the members can be reached, or on any side of a partition",
+        "when to restart a dead node's workloads: only while a majority of the nodes is reachable, or on any side of a network partition",
       )
         .choices(["majority", "any"] as const).default("majority" as const),
     )
     .addOption(
       new Option(
         "--tunnel <kind>",
-        "protocol between the workloads of different nodes, the same on all; vxlan is not encrypted",
+        "tunnel for traffic between workloads on different nodes; all nodes must use the same kind, and vxlan is not encrypted",
       )
         .choices(["wireguard", "vxlan"] as const).default("wireguard" as const),
     )
     .addOption(
       new Option(
         "--allow-original-nodes",
-        "everyone with the gossip key can start and stop workloads, as agents of the Go original do",
+        "let anyone with the gossip key start and stop workloads, which nodes that run the upstream Hypercore (in Go) need",
       ),
     )
     .addOption(
@@ -464,16 +513,19 @@ function addMembershipOptions(command: Command) {
 /** Adds the options for virtual machines. */
 function addVmOptions(command: Command) {
   return command
-    .option("--vm-emulation", "without KVM, emulate virtual machines: slow, and not a security boundary")
+    .option(
+      "--vm-emulation",
+      "emulate microVMs if this machine has no KVM; this is slow, and does not isolate them securely",
+    )
     .addOption(
       parsed(
         "--vm-kernel <path>",
-        "kernel of virtual machines (default: the one from install --vm, or this machine's)",
+        "kernel with which microVMs boot (default: the kernel from install --vm, or this machine's kernel)",
         parseAbsolute,
       ),
     )
     .addOption(
-      parsed("--vm-boot-timeout <time>", "time in which a virtual machine must boot", parseBootTimeout)
+      parsed("--vm-boot-timeout <time>", "how long to wait for a microVM to boot", parseBootTimeout)
         .default(DEFAULT_VM_SETTINGS.bootTimeoutMs, `${DEFAULT_VM_SETTINGS.bootTimeoutMs / 1000}s`),
     );
 }

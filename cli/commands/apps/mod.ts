@@ -34,9 +34,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
   deployCommand(program, "up").description(
     "start or update the services of a Compose file, like docker compose up -d",
   )
-    .addOption(onlyFlag(new Option("--remove-orphans", "remove the services that the files lack")))
     .addOption(
-      onlyFlag(new Option("--no-recreate", "do not update services that exist").conflicts("forceRecreate")),
+      onlyFlag(new Option("--remove-orphans", "remove services that are no longer in the Compose files")),
+    )
+    .addOption(
+      onlyFlag(
+        new Option("--no-recreate", "do not update services that already exist").conflicts("forceRecreate"),
+      ),
     )
     .addOption(onlyFlag(collected("--scale <service=count>", "number of replicas of a service", parseScale)))
     .addOption(onlyFlag(new Option("--wait", "fail if any service has failed or is unhealthy")))
@@ -44,13 +48,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       onlyFlag(
         parsed(
           "--wait-timeout <seconds>",
-          "fail if the services are not ready by then",
+          "fail if the services are not ready after this many seconds",
           (text) => parseInteger(text, 0, 2 ** 31),
         ),
       ),
     )
     .addOption(impliedOption("--quiet-pull"))
-    .addOption(switchOption("--quiet-build", "print no progress"))
+    .addOption(switchOption("--quiet-build", "do not print progress"))
     .addOption(impliedOption("--no-color"))
     .action(async (services, options) => {
       const { deploy } = await import("./deploy.ts");
@@ -63,7 +67,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       );
     });
   deployCommand(program, "deploy").description(
-    "build the images, and make an application equal to its Compose files",
+    "like up, but also rebuild the images, and remove services that are no longer in the Compose files",
   )
     .addOption(impliedOption("--wait"))
     .addOption(impliedOption("--remove-orphans"))
@@ -74,7 +78,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
   addImageCommands(program, io, finish);
   addConfigCommand(program, io, finish);
   clientCommand(program, "apps").alias("ls").addOption(impliedOption("-a, --all")).description(
-    "list applications, or show the state and incidents of one",
+    "list the applications (deployed Compose projects), or show the state of one",
   )
     .addArgument(argument("[app]", "name of an application", parseName))
     .addOption(jsonOption())
@@ -82,14 +86,19 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { apps } = await import("./apps.ts");
       finish(await apps(app, options, io));
     });
-  clientCommand(program, "checkout").description("bring an application's project into a folder")
+  clientCommand(program, "checkout").description(
+    "write a deployed application's Compose project to a directory on this machine",
+  )
     .addArgument(argument("<app>", "name of an application", parseName))
-    .argument("[folder]", "as root on a node, its new home (default: a copy in ./APP)")
+    .argument(
+      "[dir]",
+      "where to write it; for root on a node, this becomes the application's project directory (default: a copy in ./APP)",
+    )
     .action(async (app, folder, options) => {
       const { checkout } = await import("./checkout/mod.ts");
       finish(await checkout(app, folder, options, io));
     });
-  clientCommand(program, "rollback").description("return an application to an earlier revision")
+  clientCommand(program, "rollback").description("roll an application back to an earlier revision")
     .addArgument(argument("[app]", "application name (default: the current project)", parseName))
     .addArgument(
       argument(
@@ -115,7 +124,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await scale(services, options, io));
     });
   workloadCommand(program, "update").description(
-    "change the image of a workload or service, by a rollout",
+    "replace the image of a service or workload, with a rolling update",
   )
     .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
     .addOption(verboseOption())
@@ -131,16 +140,20 @@ function deployCommand(program: Command, name: "up" | "deploy") {
   return composeCommand(program, name)
     .argument("[services...]", "deploy only these services and their dependencies")
     .option("--no-deps", "do not deploy the dependencies of the named services")
-    .addOption(onlyFlag(new Option("--force-recreate", "replace the replicas even if nothing has changed")))
+    .addOption(
+      onlyFlag(new Option("--force-recreate", "recreate the containers even if nothing has changed")),
+    )
     .addOption(impliedOption("-d, --detach"))
     .addOption(
-      onlyFlag(new Option("--build", "also build the images that exist already").hideHelp(name === "deploy")),
+      onlyFlag(
+        new Option("--build", "rebuild images even if they already exist").hideHelp(name === "deploy"),
+      ),
     )
-    .option("--no-build", "build no images")
+    .option("--no-build", "do not build images")
     .addOption(
       onlyFlag(parsed(
         "--backup <every=…,stores=…,keep=…>",
-        "back up its volumes from now on, e.g. every=1h; until --backup off",
+        "turn on scheduled backups of the application's volumes, e.g. every=1h; they stay on until --backup off",
         parseAppBackup,
       )),
     )
@@ -148,65 +161,110 @@ function deployCommand(program: Command, name: "up" | "deploy") {
       onlyFlag(
         parsed(
           "--copies <count>",
-          "keep each volume on 2 or 3 nodes from now on; until --copies 1",
+          "mirror each volume on 2 or 3 nodes; this stays on until --copies 1",
           parseCopies,
         ),
       ),
     )
     .addOption(
       onlyFlag(
-        new Option("--pull [policy]", "ask the registries for newer images, whatever pull_policy says")
+        new Option("--pull [policy]", "when to pull images; overrides pull_policy in the Compose files")
           .choices(["always", "missing", "never"]).preset("always"),
       ),
     )
     .addOption(
       onlyFlag(
-        new Option("--from-docker", "stop this project in Docker, and take over its volumes and images")
+        new Option(
+          "--from-docker",
+          "migrate this project from Docker: stop it there, and take over its volumes and images",
+        )
           .conflicts("pull"),
       ),
     )
     .addOption(
-      onlyFlag(collected("--with <project>", "move this project of Docker too; for --from-docker", String)),
-    )
-    .addOption(
-      onlyFlag(new Option("--no-from-docker", "start without the data that Docker has of this project")),
-    )
-    .addOption(
-      onlyFlag(new Option("--trust-tokens", "let the role operate use services that write to real paths")),
-    )
-    .addOption(onlyFlag(new Option("--no-trust-tokens", "leave those services to the role admin again")))
-    .addOption(
-      onlyFlag(new Option("--in-place", "mount the project's real paths (default for root on a node)")),
-    )
-    .addOption(
-      onlyFlag(new Option("--no-in-place", "copy them instead, as from another machine; is remembered")),
-    )
-    .addOption(
       onlyFlag(
         collected(
-          "--exclude-folder <path>",
-          "leave this folder on its node from now on, without copies and backups",
+          "--with <project>",
+          "with --from-docker: migrate this other Docker Compose project at the same time",
           String,
         ),
       ),
     )
     .addOption(
       onlyFlag(
-        collected("--include-folder <path>", "cover a folder that is only read, or was excluded", String),
+        new Option(
+          "--no-from-docker",
+          "start with empty volumes, even though Docker has data for this project",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--trust-tokens",
+          'allow tokens with the role "operate" to manage services that have writable bind mounts',
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--no-trust-tokens",
+          'undo --trust-tokens: services with writable bind mounts need the role "admin" again',
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--in-place",
+          "bind-mount the project's files from where they are on this node (default for root on a node)",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--no-in-place",
+          "upload copies of the project's files instead of bind-mounting them; later deploys do the same",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        collected(
+          "--exclude-folder <path>",
+          "do not mirror or back up this bind-mounted directory; later deploys remember this",
+          String,
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        collected(
+          "--include-folder <path>",
+          "mirror and back up this bind-mounted directory, even if it is mounted read-only or was excluded",
+          String,
+        ),
       ),
     )
     .addOption(mountDataOption())
-    .option("--dry-run", "print the changes, and change nothing")
+    .option("--dry-run", "show what would change, without changing anything")
     .addOption(
-      onlyFlag(new Option("--print-request", "print the JSON that deploys it with curl, and change nothing")
-        .conflicts([
-          "fromDocker",
-          "with",
-          "inPlace",
-          "excludeFolder",
-          "includeFolder",
-          "mountData",
-        ])),
+      onlyFlag(
+        new Option(
+          "--print-request",
+          "print the API request for this deploy as JSON, for use with curl, without deploying",
+        )
+          .conflicts([
+            "fromDocker",
+            "with",
+            "inPlace",
+            "excludeFolder",
+            "includeFolder",
+            "mountData",
+          ]),
+      ),
     )
     .addOption(verboseOption())
     .addOption(jsonOption());
@@ -219,7 +277,9 @@ function parseScale(text: string): [string, number] {
 }
 
 function addImageCommands(program: Command, io: Io, finish: Finish): void {
-  composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
+  composeCommand(program, "pull").description(
+    "download the newest images of services; the next up or deploy uses them",
+  )
     .argument("[services...]", "services to pull (default: all)")
     .addOption(switchOption("--include-deps", "also pull the images of their dependencies"))
     .addOption(switchOption("--ignore-pull-failures", "succeed even if an image cannot be pulled"))
@@ -231,11 +291,15 @@ function addImageCommands(program: Command, io: Io, finish: Finish): void {
       const { pull } = await import("./pull.ts");
       finish(await pull(services, options, io));
     });
-  const build = composeCommand(program, "build").description("build the images of services, for the next up")
+  const build = composeCommand(program, "build").description(
+    "build the images of services; the next up uses them",
+  )
     .argument("[services...]", "services to build (default: all)")
-    .addOption(onlyFlag(collected("--build-arg <K=V|K>", "variable of the Dockerfile", String)))
-    .option("--no-cache", "use no layers of earlier builds")
-    .addOption(switchOption("--pull", "ask the registries for newer base images"))
+    .addOption(
+      onlyFlag(collected("--build-arg <K=V|K>", "set a build argument (ARG) of the Dockerfile", String)),
+    )
+    .option("--no-cache", "do not use cached layers from earlier builds")
+    .addOption(switchOption("--pull", "pull newer versions of the base images"))
     .addOption(switchOption("--with-dependencies", "also build the images of their dependencies"))
     .addOption(switchOption("-q, --quiet", "print only errors"))
     .addOption(progressOption().hideHelp())
@@ -251,19 +315,21 @@ function addImageCommands(program: Command, io: Io, finish: Finish): void {
 
 function addConfigCommand(program: Command, io: Io, finish: Finish): void {
   addClientOptions(addProjectOptions(program.command("config")))
-    .description("check the Compose files, and print them as one")
+    .description("validate the Compose files, and print the merged result")
     .argument("[services...]", "only these services and their dependencies")
     .addOption(
       onlyFlag(
-        new Option("--format <format>", "syntax").choices(["yaml", "json"] as const).default("yaml" as const),
+        new Option("--format <format>", "output format").choices(["yaml", "json"] as const).default(
+          "yaml" as const,
+        ),
       ),
     )
-    .addOption(onlyFlag(new Option("-o, --output <file>", "write to this file")))
-    .addOption(switchOption("-q, --quiet", "only check"))
+    .addOption(onlyFlag(new Option("-o, --output <file>", "write to this file instead of standard output")))
+    .addOption(switchOption("-q, --quiet", "only validate the files, and print nothing"))
     .addOption(switchOption("--services", "list the services"))
-    .addOption(switchOption("--images", "list their images"))
-    .addOption(switchOption("--volumes", "list their named volumes"))
-    .addOption(switchOption("--networks", "list their networks"))
+    .addOption(switchOption("--images", "list the services' images"))
+    .addOption(switchOption("--volumes", "list the services' named volumes"))
+    .addOption(switchOption("--networks", "list the services' networks"))
     .addOption(switchOption("--profiles", "list all profiles"))
     .action(async (services, options) => {
       const { config } = await import("./config.ts");
@@ -275,7 +341,12 @@ function addConfigCommand(program: Command, io: Io, finish: Finish): void {
 function composeCommand(program: Command, name: string) {
   return addClientOptions(addProjectOptions(program.command(name)))
     .addOption(
-      onlyFlag(new Option("-y, --yes", "allow access outside the project or the application without asking")),
+      onlyFlag(
+        new Option(
+          "-y, --yes",
+          "grant the services the access that they need outside the project, such as host paths, without asking",
+        ),
+      ),
     )
     .addOption(grantOption());
 }

@@ -18,7 +18,7 @@ const load = () => import("../apps/backups.ts");
 /** Adds the commands that back up and restore applications and the whole cluster. */
 export function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const addCreateCommand = (parent: Command, name: string) =>
-    appCommand(parent, name).description("back up all volumes of an application now, at one point in time")
+    appCommand(parent, name).description("back up all of an application's volumes now, as one restore point")
       .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
   const backup = addCreateCommand(program, "backup") as unknown as Command;
   addCreateCommand(backup, "create");
@@ -38,14 +38,16 @@ function appCommand(parent: Command, name: string) {
 }
 
 function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }): void {
-  clientCommand(parent, name).description("list the restore points of an application, or files in one")
+  clientCommand(parent, name).description("list an application's backups, or the files in a backup")
     .addArgument(argument(
       "[app]",
-      "application name (default: the current project); SERVICE:/path or VOLUME:/path for files",
+      "application name (default: the current project); or SERVICE:/path or VOLUME:/path to list files",
       (text) => parsePlace(text) ?? parseName(text),
     ))
     .addOption(onlyFlag(parsed("--at <time>", "files of the newest backup up to this time", parseBackupTime)))
-    .addOption(onlyFlag(new Option("--offsite", "offsite backups (default: if the nodes have none)")))
+    .addOption(
+      onlyFlag(new Option("--offsite", "list the offsite backups (default if the nodes have no backups)")),
+    )
     .addOption(jsonOption())
     .action(async (subject, options) => {
       if (typeof subject === "object") {
@@ -59,15 +61,26 @@ function addListCommand(parent: Command, name: string, { io, finish }: { io: Io;
 
 function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
   appCommand(parent, "restore").description(
-    "restore the volumes of an application from a backup; the replaced data is kept",
+    "restore an application's volumes from a backup; the current data is set aside, not deleted",
   )
     .addOption(
       onlyFlag(
         parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
       ),
     )
-    .addOption(onlyFlag(new Option("--offsite", "take an offsite backup (default: if the nodes have none)")))
-    .addOption(onlyFlag(new Option("-y, --yes", "do not ask about managed directories or unknown images")))
+    .addOption(
+      onlyFlag(
+        new Option("--offsite", "restore from an offsite backup (default if the nodes have no backups)"),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "-y, --yes",
+          "do not ask before replacing a managed directory, or restoring a backup whose images are unknown",
+        ),
+      ),
+    )
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
   appCommand(parent, "acknowledge").description("dismiss the notice that an application was restored")
     .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));

@@ -29,7 +29,7 @@ const MAX_QUERY_MS = 600_000;
 /** Adds the commands for members, join tokens, events, queries, gossip keys and nodes. */
 export function addClusterCommands(program: Command, io: Io, finish: Finish): void {
   const gossip = program.command("gossip").description(
-    "low-level gossip commands, as in Serf: keys, events, queries, round trips",
+    "low-level commands for gossip (Serf), the protocol by which nodes find and monitor each other",
   );
   addProbeCommands(gossip, io, finish);
   addMessageCommands(gossip, io, finish);
@@ -53,10 +53,10 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
 }
 
 function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }) {
-  return clientCommand(parent, name).description("list the cluster's members")
+  return clientCommand(parent, name).description("list the cluster's nodes")
     .addOption(jsonOption())
-    .option("--status <status>", "only members with this status: alive, leaving, left or failed")
-    .option("--detailed", "also show tags")
+    .option("--status <status>", "only nodes with this status: alive, leaving, left or failed")
+    .option("--detailed", "also show the nodes' tags")
     .action(async (options) => {
       const { members } = await import("./members.ts");
       finish(await members(options, io));
@@ -64,20 +64,22 @@ function addListCommand(parent: Command, name: string, { io, finish }: { io: Io;
 }
 
 function addMemberCommands(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "join").description("make the agent join other members")
-    .argument("<addresses...>", "host[:port] of members")
+  clientCommand(parent, "join").description("connect this node to other nodes of the cluster, by address")
+    .argument("<addresses...>", "host[:port] of the nodes to contact")
     .addOption(jsonOption())
     .action(async (addresses, options) => {
       const { join } = await import("./join.ts");
       finish(await join(addresses, options, io));
     });
-  clientCommand(parent, "leave").description("leave the cluster and stop the agent; containers keep running")
+  clientCommand(parent, "leave").description(
+    "take this node out of the cluster and stop its agent; its containers keep running",
+  )
     .addOption(jsonOption())
     .action(async (options) => {
       const { leave } = await import("./join.ts");
       finish(await leave(options, io));
     });
-  clientCommand(parent, "info").description("print the state of the agent and its cluster")
+  clientCommand(parent, "info").description("show the state of this node's agent and of its cluster")
     .addOption(jsonOption())
     .action(async (options) => {
       const { info } = await import("./info.ts");
@@ -89,17 +91,21 @@ function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
   for (const verb of ["cordon", "uncordon"] as const) {
     clientCommand(parent, verb)
       .description(
-        verb === "cordon" ? "keep new workloads away from a node" : "accept new workloads on a node again",
+        verb === "cordon"
+          ? "stop placing new workloads on a node; its current workloads keep running"
+          : "allow new workloads on a node again, after cordon or drain",
       )
-      .argument("<node>", "name or id")
+      .argument("<node>", "name or id of the node")
       .addOption(jsonOption())
       .action(async (node, options) => {
         const { cordon } = await import("./drain.ts");
         finish(await cordon({ node, cordoned: verb === "cordon" }, options, io));
       });
   }
-  clientCommand(parent, "drain").description("cordon a node and move its workloads elsewhere")
-    .argument("<node>", "name or id")
+  clientCommand(parent, "drain").description(
+    "move a node's workloads to other nodes, and place no new ones on it until uncordon",
+  )
+    .argument("<node>", "name or id of the node")
     .addOption(minUptimeOption())
     .addOption(jsonOption())
     .action(async (node, options) => {
@@ -110,10 +116,10 @@ function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
 
 function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
   clientCommand(program, "check").description(
-    "show what happens if a node dies now, and what needs attention",
+    "show whether everything is running and backed up, and what needs attention",
   )
     .argument("[app]", "only this application, or the workload with this name")
-    .option("--all", "show every finding, without collapsing similar ones")
+    .option("--all", "also show notes and forecasts that need no action")
     .addOption(jsonOption())
     .action(async (app, options) => {
       const { check } = await import("./check.ts");
@@ -124,17 +130,22 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
       const { dashboard } = await import("./dashboard.ts");
       finish(await dashboard(options, io));
     });
-  clientCommand(program, "events").description("follow the events of the cluster, or show past ones")
-    .argument("[ids...]", "ids or names, APP or APP/SERVICE; by default the project, or else everything")
-    .option("-A, --all-apps", "show all events, even in a project's folder")
+  clientCommand(program, "events").description(
+    "follow the cluster's events, such as starts, failures and moves, or show past events",
+  )
+    .argument(
+      "[ids...]",
+      "workloads, APP or APP/SERVICE (default: the current project, or else the whole cluster)",
+    )
+    .option("-A, --all-apps", "show the events of the whole cluster, even in a project's directory")
     .addOption(
       parsed(
         "--since <time>",
-        "first show past events since a time, or for a duration such as 7d",
+        "start with past events since this time, or since a duration ago such as 7d",
         parseMoment,
       ),
     )
-    .addOption(parsed("--until <time>", "end at a time, or a duration ago; 0s is now", parseMoment))
+    .addOption(parsed("--until <time>", "stop at this time, or at a duration ago; 0s means now", parseMoment))
     .addOption(jsonOption())
     .action(async (ids, options) => {
       const { events } = await import("./events.ts");
@@ -143,8 +154,10 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
 }
 
 function addMoveCommand(program: Command, io: Io, finish: Finish): void {
-  clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
-    .argument("<id>", "id or name")
+  clientCommand(program, "move").description(
+    "move a workload and its volumes to another node; it keeps its id and URL",
+  )
+    .argument("<id>", "id or name of the workload")
     .option("--to <node>", "name or id of the target node (default: chosen by the scheduler)")
     .addOption(minUptimeOption())
     .addOption(jsonOption())
@@ -155,23 +168,25 @@ function addMoveCommand(program: Command, io: Io, finish: Finish): void {
 }
 
 function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
-  clientCommand(gossip, "force-leave").description("remove a failed member")
+  clientCommand(gossip, "force-leave").description(
+    "mark a failed node as having left, so that the others stop trying to reach it",
+  )
     .argument("<node>", "node name")
-    .option("--prune", "remove it permanently")
+    .option("--prune", "also remove the node from the list of nodes")
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { forceLeave } = await import("./join.ts");
       finish(await forceLeave(node, options, io));
     });
-  clientCommand(gossip, "rtt").description("estimate the round-trip time between two members")
-    .argument("<node>", "name")
+  clientCommand(gossip, "rtt").description("estimate the round-trip time between two nodes")
+    .argument("<node>", "node name")
     .argument("[other]", "node name (default: this agent's node)")
     .addOption(jsonOption())
     .action(async (node, other, options) => {
       const { rtt } = await import("./gossip.ts");
       finish(await rtt({ from: node, to: other }, options, io));
     });
-  clientCommand(gossip, "reachability").description("check which members respond")
+  clientCommand(gossip, "reachability").description("check which nodes respond to gossip")
     .addOption(jsonOption())
     .action(async (options) => {
       const { reachability } = await import("./gossip.ts");
@@ -180,28 +195,32 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
 }
 
 function addRevocationCommands(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "revoke").description("exclude a node for good, and give the others new keys")
-    .argument("<node>", "name or id")
+  clientCommand(parent, "revoke").description(
+    "permanently ban a node that you no longer trust, and replace the cluster's keys",
+  )
+    .argument("<node>", "name or id of the node")
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { revoke } = await import("./members.ts");
       finish(await revoke(node, options, io));
     });
-  clientCommand(parent, "review").description("list the unconfirmed changes that revoked nodes made")
-    .argument("[node]", "name or id of a revoked node; all by default")
+  clientCommand(parent, "review").description(
+    "list the changes, such as to tokens or settings, that revoked nodes made and you have not yet confirmed",
+  )
+    .argument("[node]", "name or id of a revoked node (default: all revoked nodes)")
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { review } = await import("./members.ts");
       finish(await review(node, options, io));
     });
   const descriptions = {
-    confirm: "accept a revoked node's changes; suspended ones take effect again",
-    discard: "discard a revoked node's suspended changes",
+    confirm: "accept the changes that a revoked node made; quarantined changes take effect again",
+    discard: "discard the quarantined changes that a revoked node made",
   };
   for (const verb of ["confirm", "discard"] as const) {
     clientCommand(parent, verb).description(descriptions[verb])
       .argument("<node>", "name or id of the revoked node")
-      .argument("[subjects...]", "as listed by `node review`; all by default")
+      .argument("[subjects...]", "the changes, as `node review` lists them (default: all)")
       .addOption(jsonOption())
       .action(async (node, subjects, options) => {
         const { decide } = await import("./members.ts");
@@ -212,20 +231,22 @@ function addRevocationCommands(parent: Command, io: Io, finish: Finish): void {
 
 function addJoinTokenCommands(parent: Command, io: Io, finish: Finish): void {
   const tokens = parent.command("join-token").description(
-    "create, list or remove tokens with which nodes join",
+    "manage the tokens that let new machines join the cluster",
   );
-  clientCommand(tokens, "create").description("print the command with which a node joins")
+  clientCommand(tokens, "create").description(
+    "create a join token, and print the command to run on the new machine",
+  )
     .addOption(
       parsed(
         "--ttl <duration>",
-        "how long it can be used, e.g. 10m or 24h",
+        "how long the token is valid, e.g. 10m or 24h",
         (text) => parseDuration(text, { minMs: 1_000, maxMs: 30 * 86_400_000 }),
       ).default(3_600_000, "1h"),
     )
     .addOption(
       parsed(
         "--uses <count>",
-        "number of nodes that can join with it",
+        "number of nodes that can join with the token",
         (text) => parseInteger(text, 1, 1_000),
       )
         .default(1),
@@ -251,32 +272,32 @@ function addJoinTokenCommands(parent: Command, io: Io, finish: Finish): void {
 }
 
 function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
-  clientCommand(gossip, "event").description("send a user event to every member")
+  clientCommand(gossip, "event").description("send a custom Serf event to every node")
     .argument("<name>", "event name")
-    .argument("[payload]", "text; - reads standard input")
-    .option("--no-coalesce", "deliver it separately from other events with this name")
+    .argument("[payload]", "text to send; - reads it from standard input")
+    .option("--no-coalesce", "deliver this event even if a newer event with the same name follows at once")
     .addOption(jsonOption())
     .action(async (name, payload, options) => {
       const { event } = await import("./gossip.ts");
       finish(await event({ name, payload }, options, io));
     });
-  clientCommand(gossip, "query").description("send a query to the members and print the responses")
+  clientCommand(gossip, "query").description("send a Serf query to the nodes, and print their responses")
     .argument("<name>", "query name")
-    .argument("[payload]", "text; - reads standard input")
-    .addOption(collected("--node <name>", "only this member", (text) => text))
-    .addOption(collected("--tag <K=regexp>", "only members with such a tag", parsePair))
-    .option("--no-ack", "request no acknowledgements")
+    .argument("[payload]", "text to send; - reads it from standard input")
+    .addOption(collected("--node <name>", "ask only this node", (text) => text))
+    .addOption(collected("--tag <K=regexp>", "ask only nodes that have a matching tag", parsePair))
+    .option("--no-ack", "do not ask the nodes to acknowledge the query")
     .addOption(
       parsed(
         "--relay-factor <count>",
-        "members that relay each response",
+        "number of other nodes that also relay each response, in case packets are lost",
         (text) => parseInteger(text, 0, 255),
       ),
     )
     .addOption(
       parsed(
         "--timeout <duration>",
-        "maximum wait for responses, e.g. 5s",
+        "how long to wait for responses, e.g. 5s",
         (text) => parseDuration(text, { minMs: 1, maxMs: MAX_QUERY_MS }),
       ),
     )
@@ -288,14 +309,14 @@ function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
 }
 
 function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
-  gossip.command("keygen").description("print a new gossip key")
+  gossip.command("keygen").description("generate and print a key for encrypting gossip")
     .addOption(jsonOption())
     .action(async (options) => {
       const { keygen } = await import("./keys.ts");
       finish(await keygen({ json: options.json === true }, io));
     });
   clientCommand(gossip, "keys").description(
-    "show, list or rotate gossip keys; without join tokens also install, use or remove one",
+    "manage the keys that encrypt gossip; install, use and remove work only in clusters without join tokens",
   )
     .addArgument(
       new Argument("<operation>", "what to do").choices(
@@ -304,7 +325,7 @@ function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
     )
     .argument(
       "[key]",
-      "base64, or @file; for install, use and remove; rotate generates a key if none is given",
+      "key in base64, or @file; needed for install, use and remove, and optional for rotate",
     )
     .addOption(jsonOption())
     .action(async (word, key, options) => {
@@ -319,7 +340,7 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
   const allowances =
     "/PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH (for one application), device:NAME, port:NUMBER, docker-mounts, host-network, host-pid or privileged";
   node.command("allow").description(
-    "allow workloads a path, device, port or privilege of this machine, and list what is allowed",
+    "allow workloads to use a path, device, port or privilege of this machine; without arguments, list what is allowed",
   )
     .argument("[what...]", allowances)
     .addOption(dataDirOption())
@@ -335,21 +356,25 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
     });
   clientCommand(node, "remove")
-    .description("retire a healthy node: move its workloads and data to the others, and end its membership")
-    .argument("<node>", "name or id")
+    .description(
+      "remove a healthy node from the cluster, after moving its workloads and data to the other nodes",
+    )
+    .argument("<node>", "name or id of the node")
     .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
-    .option("--dry-run", "print what would move or what prevents it, and change nothing")
+    .option("--dry-run", "show what would move and what blocks the removal, without changing anything")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { nodeRemove } = await import("./node_remove.ts");
       finish(await nodeRemove(name, options, io));
     });
   clientCommand(node, "lost")
-    .description("give up nodes that will not return, and restart their workloads from mirrors or backups")
-    .argument("<node...>", "names or ids")
+    .description(
+      "declare dead nodes permanently lost, and restart their workloads from mirrors or backups; data that only they had is discarded",
+    )
+    .argument("<node...>", "names or ids of the nodes")
     // Not set by a variable or a file, which would confirm every later loss too.
     .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
-    .option("--dry-run", "print what would be restored and what is gone, and change nothing")
+    .option("--dry-run", "show what would be restored and what would be lost, without changing anything")
     .addOption(jsonOption())
     .action(async (nodes, options) => {
       const { nodeLost } = await import("./node_lost.ts");
@@ -360,25 +385,33 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
 function addSshCommands(node: Command, io: Io, finish: Finish): void {
   const add = clientCommand(node, "add");
   redirectDataDir(add);
-  add.description("install the agent on a machine over ssh, and make it a member")
+  add.description("install Hypercore on another machine over ssh, and add it to the cluster")
     .addArgument(
-      argument("<machine>", "[user@]host[:port]; the user is root or may use sudo", parseSshDestination),
+      argument(
+        "<machine>",
+        "[user@]host[:port]; the user must be root or be allowed to use sudo",
+        parseSshDestination,
+      ),
     )
     .addOption(onlyFlag(advertiseOption()))
-    .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "private key to log in with")))
+    .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "SSH private key to log in with")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
     .action(async (destination, options) => {
       const { nodeAdd } = await import("./node_add.ts");
       finish(await nodeAdd(destination, options, io));
     });
-  addLocalOptions(node.command("dial-stdio", { hidden: true })).description("the remote end of --api ssh://")
+  addLocalOptions(node.command("dial-stdio", { hidden: true })).description(
+    "relay standard input and output to this node's API; run over ssh by --api ssh://",
+  )
     .action(async (options) => {
       const { dialStdio } = await import("./dial_stdio.ts");
       finish(await dialStdio(options, io));
     });
-  node.command("guard-deployment", { hidden: true }).description("undo a deployment if its command dies")
-    .argument("<journal>", "path of its journal")
+  node.command("guard-deployment", { hidden: true }).description(
+    "roll back a deploy if its command is killed; started by up and deploy",
+  )
+    .argument("<journal>", "path of the deploy's journal file")
     .action(async (path) => {
       const { guard } = await import("../apps/journal/guard.ts");
       finish(await guard(path, io));
@@ -399,7 +432,7 @@ function redirectDataDir(add: CommandUnknownOpts): void {
 function minUptimeOption() {
   return parsed(
     "--min-uptime <duration>",
-    "how long a workload without a health check must run on its new node (default: 10s)",
+    "how long a workload without a health check must run on the new node before the move counts as successful (default: 10s)",
     (text) => parseDuration(text, { minMs: 0, maxMs: 3_600_000 }),
   );
 }

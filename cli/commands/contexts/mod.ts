@@ -21,8 +21,12 @@ import { parseName } from "../../parse/values.ts";
  * Adds the `context` commands, which store addresses and credentials of clusters, and select the cluster that other commands use.
  */
 export function addContextCommands(program: Command, io: Io, finish: Finish): void {
-  const context = program.command("context").description("choose the cluster that commands talk to");
-  context.command("add").description("store the address and credentials of a cluster")
+  const context = program.command("context").description(
+    "save the addresses of clusters, and choose which cluster commands connect to",
+  );
+  context.command("add").description(
+    "save a cluster's API address and credentials under a name, as a context",
+  )
     .addArgument(argument("<name>", "name for the cluster", parseName))
     .addOption(apiOption())
     .addOption(apiCaOption())
@@ -32,19 +36,23 @@ export function addContextCommands(program: Command, io: Io, finish: Finish): vo
       const { contextAdd } = await import("./context.ts");
       finish(await contextAdd(name, options, io));
     });
-  context.command("list").description("list the contexts; * marks the current one")
+  context.command("list").description("list the saved clusters (contexts); * marks the current one")
     .addOption(jsonOption())
     .action(async (options) => {
       const { contextList } = await import("./context.ts");
       finish(await contextList(options, io));
     });
-  context.command("use").description("make commands use a context; local is the agent on this machine")
+  context.command("use").description(
+    'connect later commands to this saved cluster; "local" is the agent on this machine',
+  )
     .argument("<context>", "context name")
     .action(async (name) => {
       const { contextUse } = await import("./context.ts");
       finish(await contextUse(name, io));
     });
-  context.command("remove").description("forget a context")
+  context.command("remove").description(
+    "delete a saved cluster address and its credentials from this machine",
+  )
     .argument("<context>", "context name")
     .action(async (name) => {
       const { contextRemove } = await import("./context.ts");

@@ -11,19 +11,23 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 
 /** Adds the commands for images. */
 export function addImageCommands(program: Command, io: Io, finish: Finish): void {
-  const image = program.command("image").description("pull, load, push, list and remove images");
+  const image = program.command("image").description(
+    "pull, load, push, list and remove images",
+  );
   clientCommand(image, "pull").description("pull an image from its registry")
-    .addArgument(new Argument("<ref>", "image").argParser((text: string) => text))
+    .addArgument(new Argument("<ref>", "image name, e.g. nginx:1").argParser((text: string) => text))
     .addOption(jsonOption())
     .action(async (ref, options) => {
       const { imagePull } = await import("./image.ts");
       finish(await imagePull(ref, options, io));
     });
-  clientCommand(image, "load").description("load a docker-archive or OCI-layout tar")
+  clientCommand(image, "load").description(
+    "load images from a tar archive, as written by docker save or in OCI layout",
+  )
     .argument("[file]", "archive file (default: standard input)")
     .option(
       "--name <ref>",
-      "name for the image; with several images, a repository in which they keep their tags",
+      "name for the loaded image; if the archive has several, the repository name under which they keep their tags",
     )
     .addOption(jsonOption())
     .action(async (file, options) => {
@@ -31,10 +35,10 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       finish(await imageLoad(file, options, io));
     });
   clientCommand(image, "push").description(
-    "upload a local docker or podman image, skipping layers that the cluster has",
+    "upload an image from the local Docker or Podman to the cluster, skipping layers that are already there",
   )
-    .argument("<ref>", "image")
-    .option("--archive <file>", "OCI archive with the image, instead of docker and podman")
+    .argument("<ref>", "image name, e.g. nginx:1")
+    .option("--archive <file>", "read the image from this OCI archive instead of Docker or Podman")
     .addOption(jsonOption())
     .action(async (ref, options) => {
       const { imagePush } = await import("./image.ts");
@@ -47,7 +51,7 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       finish(await imageList(options, io));
     });
   clientCommand(image, "remove").description("remove an image")
-    .argument("<ref>", "image")
+    .argument("<ref>", "image name, e.g. nginx:1")
     .addOption(jsonOption())
     .action(async (ref, options) => {
       const { imageRemove } = await import("./image.ts");

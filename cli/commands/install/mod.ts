@@ -29,39 +29,43 @@ function absolutePath(text: string): string {
 /** Adds the commands that install and remove the agent on this machine. */
 export function addInstallCommands(program: Command, io: Io, finish: Finish): void {
   addLayoutOptions(program.command("install")).description(
-    "install this executable as a service, and start it",
+    "install Hypercore on this machine as a systemd service, and start it",
   )
     .addOption(
       onlyFlag(
         parsed(
           "--join <address>",
-          "cluster to join, as printed by join-token create, or @file",
+          "join an existing cluster; `node join-token create` prints the value, which can also be given as @file",
           (text) => joinAddress(text, io),
         ),
       ),
     )
     .addOption(
       onlyFlag(
-        parsed("--data-dir <dir>", "directory for images and volumes, as on a larger disk", absolutePath),
+        parsed(
+          "--data-dir <dir>",
+          "directory for images, volumes and the node's other data, e.g. on a larger disk",
+          absolutePath,
+        ),
       ),
     )
     .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(floatingAddressOption()))
     .addOption(onlyFlag(entryCommandOption()))
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
-    .addOption(onlyFlag(new Option("--vm", "also install or update what virtual machines need")))
+    .addOption(onlyFlag(new Option("--vm", "also install or update the software that microVMs need")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .action(async (options) => {
       const { install } = await import("./install.ts");
       finish(await install(options, io));
     });
   const removal = program.command("uninstall").description(
-    "remove the service and the executable; data stays",
+    "remove Hypercore's systemd service and executable from this machine; its data is kept",
   );
   const layout = addLayoutOptions(removal);
   addLocalOptions(removal).option(
     "--force",
-    "uninstall even if workloads run, or projects are blocked in Docker; both stay so",
+    "uninstall even if workloads are running or migrated projects are blocked in Docker; they keep running and stay blocked",
   )
     .action(async (options) => {
       const { uninstall } = await import("./install.ts");
@@ -72,7 +76,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
 /** Adds `--dry-run`, and the flags that say where the agent is installed. */
 export function addLayoutOptions(command: Command) {
   return command
-    .option("--dry-run", "print the changes, and change nothing")
+    .option("--dry-run", "show what would change, without changing anything")
     .addOption(
       onlyFlag(
         parsed("--prefix <dir>", "installation prefix, which contains bin and share", absolutePath).default(

@@ -22,7 +22,9 @@ import { parseWorkloadId } from "../../parse/values.ts";
 
 /** Adds `stop` to `parent`: the top level or, as in the Go original, `cluster`. */
 export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
-  targetCommand(parent, "stop").description("stop services; stop and remove standalone workloads")
+  targetCommand(parent, "stop").description(
+    "stop services; a standalone workload (from spawn) is stopped and also removed",
+  )
     .addOption(graceOption())
     .option("-v, --volumes", "also delete the volumes of a standalone workload")
     .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
@@ -33,29 +35,45 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   targetCommand(program, "start").description("start stopped services or workloads")
     .addOption(impliedOption("--wait"))
     .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
-  targetCommand(program, "restart").description("restart in place, one replica at a time")
+  targetCommand(program, "restart").description(
+    "restart services or workloads on their current nodes, one replica at a time",
+  )
     .addOption(graceOption())
     .addOption(
-      onlyFlag(new Option("-y, --yes", "allow the new targets of mounted symbolic links without asking")),
+      onlyFlag(
+        new Option(
+          "-y, --yes",
+          "if a bind-mounted symbolic link now points elsewhere, mount the new target without asking",
+        ),
+      ),
     )
     .addOption(grantOption())
     .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
     .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
-  targetCommand(program, "down").description("remove the project's services; their volumes stay")
+  targetCommand(program, "down").description("stop and remove the project's services; their volumes are kept")
     .addOption(graceOption())
-    .option("-v, --volumes", "also delete its volumes and their data, except the project's folders")
+    .option(
+      "-v, --volumes",
+      "also delete the project's volumes and their data; the project's directories are kept",
+    )
     .addOption(
       onlyFlag(
-        new Option("--rmi <images>", "also remove its images; local: those without a name").choices(
+        new Option(
+          "--rmi <images>",
+          'also remove the project\'s images; "local" removes only images that the Compose file gives no name',
+        ).choices(
           ["local", "all"] as const,
         ).conflicts("toDocker"),
       ),
     )
     .addOption(
       onlyFlag(
-        new Option("--to-docker", "write its data to plain folders and Docker's volumes").conflicts([
+        new Option(
+          "--to-docker",
+          "migrate back to Docker: write the project's data to plain directories and Docker volumes",
+        ).conflicts([
           "volumes",
           "json",
         ]),
@@ -63,12 +81,18 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
     )
     .addOption(
       onlyFlag(
-        collected("--with <project>", "with --to-docker: migrate this application or directory too", String),
+        collected(
+          "--with <project>",
+          "with --to-docker: migrate this other application or project directory at the same time",
+          String,
+        ),
       ),
     )
-    .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask")))
+    .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask for confirmation")))
     .addOption(grantOption())
-    .addOption(switchOption("--remove-orphans", "also remove the services that the files lack"))
+    .addOption(
+      switchOption("--remove-orphans", "also remove services that are no longer in the Compose files"),
+    )
     .action(async (ids, options) => {
       if (options.with !== undefined && !options.toDocker) {
         throw new UsageError("--with: it needs --to-docker");
@@ -83,8 +107,13 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   targetCommand(program, "remove").addOption(graceOption()).description(
     "remove applications, stopped services, or workloads",
   )
-    .addOption(switchOption("-v, --volumes", "also delete its volumes; of a service only the anonymous ones"))
-    .addOption(switchOption("-s, --stop", "also remove services that run"))
+    .addOption(
+      switchOption(
+        "-v, --volumes",
+        "also delete the volumes; for a single service, only its anonymous volumes",
+      ),
+    )
+    .addOption(switchOption("-s, --stop", "stop and remove services that are still running"))
     .addOption(switchOption("-f, --force", "do not ask before services or data are removed"))
     .addOption(
       onlyFlag(
@@ -95,7 +124,9 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
       ),
     )
     .addOption(
-      onlyFlag(new Option("--offsite", "with --purge: also delete its data from the offsite backups")),
+      onlyFlag(
+        new Option("--offsite", "with --purge: also delete the application's data from the offsite backups"),
+      ),
     )
     .addOption(onlyFlag(new Option("-y, --yes", "the same as --force")))
     .action(async (ids, { yes, ...given }) => {
@@ -110,6 +141,8 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
 function targetCommand(parent: Command, name: string) {
   return clientCommand(parent, name)
     .argument("[ids...]", "services of the project, APP, APP/SERVICE, or workloads")
-    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
+    .addOption(
+      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
+    )
     .addOption(jsonOption());
 }

@@ -14,21 +14,28 @@ import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
-const TARGETS = "/FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";
+const TARGETS =
+  "where the backups are stored: /DIRECTORY, s3:https://HOST/BUCKET, sftp:USER@HOST:/DIRECTORY or rest:https://HOST/PATH";
 
 /** Adds the commands for backups outside the cluster. */
 export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): void {
   const commands = () => import("./offsite.ts");
-  const credentials = () => new Option("--credentials <file>", "file with NAME=VALUE lines, for S3 and REST");
-  const sshKey = () => new Option("--ssh-key <file>", "private key, for SFTP");
+  const credentials = () =>
+    new Option(
+      "--credentials <file>",
+      "file with the credentials for an S3 or REST target, as NAME=VALUE lines",
+    );
+  const sshKey = () => new Option("--ssh-key <file>", "SSH private key for an SFTP target");
   const at = () =>
     parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime);
-  const offsite = parent.command("offsite").description("back up the whole cluster to a target outside it");
-  clientCommand(offsite, "set").description("set the target, or change its settings")
+  const offsite = parent.command("offsite").description(
+    "manage offsite backups, which store the whole cluster's data outside the cluster",
+  );
+  clientCommand(offsite, "set").description("turn on offsite backups, or change their target or schedule")
     .argument("[target]", TARGETS)
     .addOption(credentials())
     .addOption(sshKey())
-    .addOption(parsed("--every <time>", "interval of the backups (default: 1h)", parseInterval))
+    .addOption(parsed("--every <time>", "time between backups (default: 1h)", parseInterval))
     .addOption(parsed("--keep <n>", "keep the newest N backups (default: 24)", (text) => parseCount(text, 1)))
     .addOption(
       parsed(
@@ -39,19 +46,24 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     )
     .option(
       "--key-file <file>",
-      "recovery key, or - for standard input (default: the known one, or a new one)",
+      "file with the recovery key that encrypts the backups, or - for standard input (default: the current key, or a new one)",
     )
     .addOption(
       onlyFlag(
-        new Option("--take-over", "take over another cluster's target; that cluster stops backing up to it"),
+        new Option(
+          "--take-over",
+          "use a target that another cluster backs up to; that cluster then stops backing up to it",
+        ),
       ),
     )
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).offsiteSet(target, options, io)));
-  clientCommand(offsite, "status").description("show the target and its backups; fails if they are late")
+  clientCommand(offsite, "status").description(
+    "show the offsite target and its backups; exits with 1 if backups are overdue or have a problem",
+  )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteStatus(options, io)));
-  clientCommand(offsite, "backup").description("back up the cluster now")
+  clientCommand(offsite, "backup").description("make an offsite backup of the whole cluster now")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteBackup(options, io)));
   clientCommand(offsite, "restore").description("create a new volume from an offsite backup")
@@ -59,25 +71,37 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     .addOption(at())
     .option(
       "--as <name>",
-      "name of the new volume (default: the original name, plus the backup's time if that is taken)",
+      "name of the new volume (default: the old name, with the backup's time appended if that name is in use)",
     )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await commands()).offsiteRestore(name, options, io)));
-  clientCommand(offsite, "key").description("print the recovery key")
+  clientCommand(offsite, "key").description(
+    "print the recovery key, which you need to read the offsite backups if the cluster is lost",
+  )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteKey(options, io)));
-  clientCommand(offsite, "remove").description("forget the target and the key; its backups stay")
+  clientCommand(offsite, "remove").description(
+    "turn off offsite backups and forget the recovery key; existing backups stay at the target",
+  )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteRemove(options, io)));
-  clientCommand(parent, "recover").description("bring a lost cluster back from its offsite backups")
+  clientCommand(parent, "recover").description(
+    "rebuild a lost cluster from its offsite backups, on a new and empty cluster",
+  )
     .argument("<target>", TARGETS)
     .addOption(credentials())
     .addOption(sshKey())
-    .option("--key-file <file>", "recovery key (default: asked for, or read from standard input)")
+    .option(
+      "--key-file <file>",
+      "file with the recovery key (default: prompt for the key, or read it from standard input)",
+    )
     .addOption(at())
     .addOption(
       onlyFlag(
-        new Option("--read-only", "never write to the target, to test recovery while the real cluster runs"),
+        new Option(
+          "--read-only",
+          "do not write to the target, so that you can test recovery while the real cluster is running",
+        ),
       ),
     )
     .addOption(jsonOption())

@@ -27,8 +27,10 @@ import {
 
 /** Adds the commands for policies. */
 export function addPolicyCommands(program: Command, io: Io, finish: Finish): void {
-  const policy = program.command("policy").description("check policies, and explain placements");
-  policy.command("check").description("check policy files, without an agent")
+  const policy = program.command("policy").description(
+    "check and explain policies: rules for which workloads may run on which nodes",
+  );
+  policy.command("check").description("validate policy files; needs no running agent")
     .argument("<files...>", "policy files")
     .addOption(configOption())
     .addOption(jsonOption())
@@ -36,33 +38,41 @@ export function addPolicyCommands(program: Command, io: Io, finish: Finish): voi
       const { policyCheck } = await import("./policy.ts");
       finish(await policyCheck(files, options, io));
     });
-  clientCommand(policy, "show").description("print the policy of the agent")
+  clientCommand(policy, "show").description("print the cluster policy that this node's agent has loaded")
     .addOption(jsonOption())
     .action(async (options) => {
       const { policyShow } = await import("./policy.ts");
       finish(await policyShow(options, io));
     });
   clientCommand(policy, "explain")
-    .description("show which nodes would run a workload, and why others refuse; start nothing")
+    .description(
+      "show which nodes would accept a workload and why the others would reject it, without starting it",
+    )
     .argument(
       "[file]",
-      "policy file, or the name of a policy on the agent (default: only the cluster's policy)",
+      "policy file, or the name of a policy in the agent's --policy-dir (default: only the cluster's policy)",
     )
-    .addOption(parsed("--image-ref <ref>", "image", parseImageRef))
+    .addOption(parsed("--image-ref <ref>", "image of the workload to try", parseImageRef))
     .addOption(parsed("--image <ref>", "the same as --image-ref", parseImageRef))
-    .addOption(parsed("--cpu <count>", "vCPUs (default: 1)", parseMilliCpus))
-    .addOption(parsed("--mem <MiB>", "memory (default: 512)", parseMemoryMib))
+    .addOption(parsed("--cpu <count>", "vCPUs of the workload to try (default: 1)", parseMilliCpus))
+    .addOption(parsed("--mem <MiB>", "memory of the workload to try, in MiB (default: 512)", parseMemoryMib))
     .addOption(
       accumulated(
         "--ports <host:container,…>",
-        "host ports",
+        "HTTP ports of the workload to try",
         (text, previous: Map<number, PortTarget> | undefined) => parsePorts(text, previous),
       ),
     )
-    .addOption(collected("--env <K=V>", "environment variable; only its name matters", parseEnvEntry))
-    .addOption(collected("--label <K=V>", "label", parsePair))
-    .addOption(new Option("--runtime <name>", "runtime (default: runc)"))
-    .addOption(new Option("--alone", "ignore the cluster's policy"))
+    .addOption(
+      collected(
+        "--env <K=V>",
+        "environment variable of the workload to try; policies see only its name",
+        parseEnvEntry,
+      ),
+    )
+    .addOption(collected("--label <K=V>", "label of the workload to try", parsePair))
+    .addOption(new Option("--runtime <name>", "container runtime of the workload to try (default: runc)"))
+    .addOption(new Option("--alone", "apply only the given policy, and ignore the cluster's policy"))
     .addOption(jsonOption())
     .action(async (file, options) => {
       const { policyExplain } = await import("./policy.ts");

@@ -11,31 +11,39 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 
 /** Adds the commands for secrets and registry credentials. */
 export function addSecretCommands(program: Command, io: Io, finish: Finish): void {
-  const secret = program.command("secret").description("manage the secrets of workloads");
-  clientCommand(secret, "set").description("create a secret or replace its value, from standard input")
+  const secret = program.command("secret").description(
+    "manage secrets, such as passwords, that workloads get as files or environment variables",
+  );
+  clientCommand(secret, "set").description(
+    "create or replace a secret, reading its value from standard input",
+  )
     .argument("<name>", "secret name")
-    .option("--from-file <file>", "read the value from a file, exactly as it is")
+    .option("--from-file <file>", "read the value from this file, keeping any trailing newline")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { secretSet } = await import("./secret.ts");
       finish(await secretSet(name, options, io));
     });
-  clientCommand(secret, "list").description("list the secrets and their users, without values")
+  clientCommand(secret, "list").description(
+    "list the secrets and the workloads that use them, without their values",
+  )
     .addOption(jsonOption())
     .action(async (options) => {
       const { secretList } = await import("./secret.ts");
       finish(await secretList(options, io));
     });
-  clientCommand(secret, "remove").description("remove a secret that nothing uses")
+  clientCommand(secret, "remove").description("remove a secret that no workload uses")
     .argument("<name>", "secret name")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { secretRemove } = await import("./secret.ts");
       finish(await secretRemove(name, options, io));
     });
-  clientCommand(program, "login").description("store credentials with which all nodes pull from a registry")
+  clientCommand(program, "login").description(
+    "log in to an image registry; all nodes then pull with these credentials",
+  )
     .argument("[registry]", "registry host (default: docker.io)")
-    .option("-u, --username <name>", "user name; asked for on a terminal")
+    .option("-u, --username <name>", "user name at the registry (default: prompt for it)")
     .option("--password-stdin", "read the password or token from standard input")
     .option("--list", "list the registries with stored credentials")
     .addOption(jsonOption())
@@ -43,7 +51,7 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
       const { login, loginList } = await import("./login.ts");
       finish(await (options.list ? loginList(options, io) : login(registry, options, io)));
     });
-  clientCommand(program, "logout").description("remove the credentials for a registry")
+  clientCommand(program, "logout").description("remove an image registry's credentials from all nodes")
     .argument("[registry]", "registry host (default: docker.io)")
     .addOption(jsonOption())
     .action(async (registry, options) => {

@@ -13,13 +13,20 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 export function addSettingsCommands(program: Command, io: Io, finish: Finish): void {
   const commands = () => import("./settings.ts");
   const names = SETTING_NAMES.join(", ");
-  const settings = clientCommand(program, "settings").description("list the settings that hold on all nodes")
+  const settings = clientCommand(program, "settings").description(
+    "list or change the settings that apply to all nodes",
+  )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).settingsList(options, io)));
   clientCommand(settings, "set")
-    .description("change a setting on all nodes; acme accepts the terms of that certificate authority")
+    .description(
+      "change a setting on all nodes; by setting acme, you accept that certificate authority's terms",
+    )
     .argument("<name>", names)
-    .argument("<value...>", "as for the agent's flag of that name; replaces all earlier values")
+    .argument(
+      "<value...>",
+      "new values, written as for the flag of the same name in `agent --help`; they replace all earlier values",
+    )
     .addOption(jsonOption())
     .action(async (name, values, options) =>
       finish(await (await commands()).settingsSet({ name, values }, options, io))

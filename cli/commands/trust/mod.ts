@@ -17,7 +17,7 @@ const MAX_PROOFS = 4_096;
 export function addTrustCommands(program: Command, io: Io, finish: Finish): void {
   addProofCommands(program, io, finish);
   clientCommand(program, "beacon")
-    .description("print measurements, prices and reputation of the nodes")
+    .description("show each node's beacon: the latency, price and reputation that placement policies can use")
     .addOption(jsonOption())
     .action(async (options) => {
       const { beacon } = await import("./beacon.ts");
@@ -27,20 +27,27 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
 
 /** Adds `identity`, with the commands for the key of this node. */
 export function addIdentityCommands(parent: Command, io: Io, finish: Finish): void {
-  const identity = parent.command("identity").description("show or rotate the key of this node");
+  const identity = parent.command("identity").description(
+    "show or replace the key with which this node identifies itself and signs proofs",
+  );
   const withFile = (name: string) =>
     clientCommand(identity, name)
-      .option("--offline", "use the key file directly, while no agent is running")
-      .addOption(new Option("--identity-key <file>", "the file (default: identity.key in the data dir)"))
+      .option("--offline", "read or change the key file directly, while the agent is not running")
+      .addOption(
+        new Option(
+          "--identity-key <file>",
+          "the node's key file (default: identity.key in the data directory)",
+        ),
+      )
       .addOption(jsonOption());
   withFile("show").description("print the node's id and public key")
-    .option("--pem", "print only the public key, for openssl")
+    .option("--pem", "print only the public key, in PEM format for openssl")
     .action(async (options) => {
       const { identityShow } = await import("./identity.ts");
       finish(await identityShow(options, io));
     });
   withFile("rotate").description(
-    "replace the node's key; its id stays",
+    "replace the node's key; the node keeps its id",
   )
     .action(async (options) => {
       const { identityRotate } = await import("./identity.ts");
@@ -52,11 +59,15 @@ export function addIdentityCommands(parent: Command, io: Io, finish: Finish): vo
 export function addAttestCommand(parent: Command, io: Io, finish: Finish): void {
   const types = ["node-identity", "state-hash", "workload"] as const;
   addLocalOptions(parent.command("attest")).description(
-    "request a signed statement from a node and verify it",
+    "ask a node for a signed statement about its identity, its state or a workload, and verify the signature",
   )
     .argument("[node]", "node name or id (default with --workload: the workload's node)")
-    .addOption(new Option("--type <type>", "kind of statement (default: node-identity)").choices(types))
-    .addOption(parsed("--workload <id>", "workload to attest, by id or name", parseWorkloadId))
+    .addOption(
+      new Option("--type <type>", "what the statement is about (default: node-identity)").choices(types),
+    )
+    .addOption(
+      parsed("--workload <id>", "id or name of the workload that the statement is about", parseWorkloadId),
+    )
     .addOption(jsonOption())
     .action(async (node, options) => {
       const { attest } = await import("./attest.ts");
@@ -65,31 +76,42 @@ export function addAttestCommand(parent: Command, io: Io, finish: Finish): void 
 }
 
 function addProofCommands(program: Command, io: Io, finish: Finish): void {
-  const proof = program.command("proof").description("show, verify and export proofs of resource use");
+  const proof = program.command("proof").description(
+    "show, verify and export proofs: signed records of a workload's resource use",
+  );
   const ofWorkload = (name: string) => workloadCommand(proof, name).addOption(jsonOption());
-  ofWorkload("show").description("print the newest proof of a workload")
+  ofWorkload("show").description("show the newest signed record (proof) of a workload's resource use")
     .addOption(
-      parsed("-n, --last <count>", "number of proofs", (text) => parseInteger(text, 1, MAX_PROOFS)),
+      parsed(
+        "-n, --last <count>",
+        "show this many of the newest proofs",
+        (text) => parseInteger(text, 1, MAX_PROOFS),
+      ),
     )
     .action(async (id, options) => {
       const { proofShow } = await import("./proof.ts");
       finish(await proofShow(id, options, io));
     });
   ofWorkload("verify").description(
-    "verify the proofs of a workload, or an exported file",
+    "verify the signatures of a workload's proofs, from the cluster or from an exported file",
   )
-    .addOption(new Option("--file <file>", "an exported file, verified without an agent"))
+    .addOption(new Option("--file <file>", "verify this file from `proof export`; needs no running agent"))
     .addOption(
-      new Option("--public-key <key>", "with --file: expected key of the node, base64 or a PEM file"),
+      new Option(
+        "--public-key <key>",
+        "with --file: public key that must have signed the proofs, in base64 or as a PEM file",
+      ),
     )
-    .addOption(new Option("--node-id <id>", "with --file: expected node"))
-    .addOption(new Option("--hash <hash>", "require a proof with this hash"))
+    .addOption(new Option("--node-id <id>", "with --file: id of the node that must have signed the proofs"))
+    .addOption(new Option("--hash <hash>", "fail unless one of the proofs has this hash"))
     .action(async (id, options) => {
       const { proofVerify } = await import("./proof.ts");
       finish(await proofVerify(id, options, io));
     });
-  ofWorkload("export").description("print all proofs of a workload with their node's identity")
-    .addOption(new Option("-o, --output <file>", "write them to a new file instead"))
+  ofWorkload("export").description(
+    "print all of a workload's proofs with the signing node's public key, for verification elsewhere",
+  )
+    .addOption(new Option("-o, --output <file>", "write to this new file instead of standard output"))
     .action(async (id, options) => {
       const { proofExport } = await import("./proof.ts");
       finish(await proofExport(id, options, io));

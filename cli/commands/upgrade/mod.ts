@@ -18,21 +18,27 @@ const CLUSTER_FLAGS = ["--api", "--context", "--ssh", "--ssh-user", "--ssh-key"]
 /** Adds `upgrade`, and the hidden commands of `node` that `upgrade --all` runs on each node. */
 export function addUpgradeCommands(program: Command, io: Io, finish: Finish): void {
   const command = program.command("upgrade").description(
-    "upgrade this node or all nodes; returns to the old version if the agent fails",
+    "upgrade Hypercore on this node or all nodes; rolls back if the new agent fails",
   );
   const layout = addLayoutOptions(command);
   const client = addClientOptions(command);
   addFileOptions(command)
     .addOption(onlyFlag(new Option("--all", "upgrade all nodes over ssh, one at a time").conflicts("root")))
     .addOption(
-      onlyFlag(parsed("--ssh-user <user>", "user to log in as; root, or one who may use sudo", parseSshUser)),
+      onlyFlag(
+        parsed(
+          "--ssh-user <user>",
+          "SSH user to log in as; must be root or be allowed to use sudo",
+          parseSshUser,
+        ),
+      ),
     )
-    .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "private key to log in with")))
+    .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "SSH private key to log in with")))
     .addOption(
       onlyFlag(
         collected(
           "--ssh <machine>",
-          "[user@]host[:port] of a node that ssh does not reach at its address in the cluster",
+          "[user@]host[:port] of a node that ssh cannot reach at its cluster address",
           parseSshDestination,
         ),
       ),
@@ -54,14 +60,18 @@ export function addUpgradeCommands(program: Command, io: Io, finish: Finish): vo
 /** Other versions run these commands, so their flags and output may only gain parts. */
 function addRemoteEnds(node: Command, io: Io, finish: Finish): void {
   const describe = node.command("describe-installation", { hidden: true })
-    .description("print which node this is, and how it is installed");
+    .description(
+      "print this node's identity and how Hypercore is installed on it; run over ssh by upgrade --all",
+    );
   const described = addLayoutOptions(describe);
   addLocalOptions(describe).action(async (options) => {
     const { describeInstallation } = await import("./this_node.ts");
     finish(await describeInstallation({ ...options, ...described.opts() }, io));
   });
   const prepare = node.command("prepare-upgrade", { hidden: true })
-    .description("try a new version, and save the installed one beside it");
+    .description(
+      "test a new version, and keep a copy of the installed version; run over ssh by upgrade --all",
+    );
   const prepared = addLayoutOptions(prepare);
   addFileOptions(prepare).action(async (options) => {
     const { prepareUpgrade } = await import("./this_node.ts");
@@ -75,13 +85,19 @@ function addFileOptions(command: Command) {
       onlyFlag(
         new Option(
           "--binary <path>",
-          "the new executable or package, or a folder with the files of a release",
+          "the new executable or Debian package, or a directory with the files of a release",
         )
           .makeOptionMandatory(),
       ),
     )
     .addOption(
-      onlyFlag(parsed("--sha256 <hex>", "its checksum, instead of a file SHA256SUMS beside it", checksum)),
+      onlyFlag(
+        parsed(
+          "--sha256 <hex>",
+          "expected SHA-256 checksum of that file (default: read from the file SHA256SUMS next to it)",
+          checksum,
+        ),
+      ),
     );
 }
 

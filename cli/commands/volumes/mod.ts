@@ -14,15 +14,17 @@ import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
 
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
-  const volume = program.command("volume").description("manage volumes, their archives and backups");
+  const volume = program.command("volume").description(
+    "list, mirror, export, back up and delete individual volumes",
+  );
   clientCommand(volume, "list").description("list the volumes of all nodes")
     .addOption(jsonOption())
     .action(async (options) => {
       const { volumeList } = await import("./volume.ts");
       finish(await volumeList(options, io));
     });
-  clientCommand(volume, "inspect").description("print everything known about a volume, as JSON")
-    .argument("<name>", "volume name, or its path")
+  clientCommand(volume, "inspect").description("print all details of a volume, as JSON")
+    .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeInspect } = await import("./volume.ts");
@@ -30,8 +32,8 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     });
   addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
-    .argument("<name>", "volume name, or its path")
-    .option("--node <node>", "its node, if several have a volume with this name")
+    .argument("<name>", "volume name, or the path of a managed directory")
+    .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeBackup } = await import("./volume.ts");
@@ -42,26 +44,32 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
     .option(
       "--as <name>",
-      "name of the new volume (default: the original name, plus the backup's time if that is taken)",
+      "name of the new volume (default: the old name, with the backup's time appended if that name is in use)",
     )
-    .option("--node <node>", "node of the new volume (default: this agent's)")
+    .option(
+      "--node <node>",
+      "node on which to create the volume (default: the node that you are connected to)",
+    )
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeRestore } = await import("./volume.ts");
       finish(await volumeRestore(name, options, io));
     });
   clientCommand(volume, "acknowledge").description("dismiss the notice that a volume was restored")
-    .argument("<name>", "volume name, or its path")
+    .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").description("delete volumes and their data")
-    .argument("<name...>", "volume names, or covered folders")
-    .option("--node <node>", "its node, if several have a volume with this name")
-    .option("--lost", "forget a volume whose data is missing on its node, to free its name")
-    .option("--backups", "delete its backups, and not the volume")
+    .argument("<name...>", "volume names, or paths of managed directories")
+    .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
+    .option(
+      "--lost",
+      "remove the record of a volume whose data is missing on its node, so that its name can be used again",
+    )
+    .option("--backups", "delete only the volume's backups, and keep the volume")
     .addOption(jsonOption())
     .action(async (names, options) => {
       const { volumeRemove } = await import("./volume.ts");
@@ -70,17 +78,20 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",
   )
-    .argument("<name>", "volume name, or its path")
-    .option("--node <node>", "its node, if several have a volume with this name")
+    .argument("<name>", "volume name, or the path of a managed directory")
+    .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
     .action(async (name, options) => {
       const { volumeExport } = await import("./volume.ts");
       finish(await volumeExport(name, options, io));
     });
   clientCommand(volume, "import").description(
-    "create a volume with the files of a tar archive from standard input",
+    "create a volume from a tar archive on standard input",
   )
     .argument("<name>", "name of the new volume")
-    .option("--node <node>", "node of the new volume (default: this agent's)")
+    .option(
+      "--node <node>",
+      "node on which to create the volume (default: the node that you are connected to)",
+    )
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeImport } = await import("./volume.ts");
@@ -91,23 +102,48 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
 function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const load = () => import("./copies.ts");
   const copies = () =>
-    onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
-  clientCommand(volume, "set").description("change a volume's copies, snapshots or size limit")
-    .argument("<name>", "volume name, or its path")
+    onlyFlag(
+      parsed(
+        "--copies <count>",
+        "number of nodes that keep an up-to-date copy of the volume, 1 to 3",
+        parseCopies,
+      ),
+    );
+  clientCommand(volume, "set").description("change a volume's mirroring, snapshots or size limit")
+    .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(copies())
-    .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
-    .addOption(onlyFlag(new Option("--snapshots", "keep it in a disk image even without mirrors")))
-    .addOption(onlyFlag(new Option("--no-snapshots", "keep it in a plain folder unless it has mirrors")))
     .addOption(
-      onlyFlag(parsed("--size <bytes>", "size limit of its disk image, e.g. 50g", parseVolumeSize)),
+      onlyFlag(
+        parsed(
+          "--min-copies <count>",
+          "block writes to the volume while fewer than this many copies are in sync",
+          parseCopies,
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--snapshots",
+          "store the volume in a disk image, which supports snapshots, even if it is not mirrored",
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(new Option("--no-snapshots", "store the volume in a plain directory, unless it is mirrored")),
+    )
+    .addOption(
+      onlyFlag(parsed("--size <bytes>", "size limit of the volume's disk image, e.g. 50g", parseVolumeSize)),
     )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
-  clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")
-    .argument("<name>", "volume name, or its path")
+  clientCommand(volume, "compare").description(
+    "check now that all copies of a mirrored volume have the same content",
+  )
+    .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
-  clientCommand(volume, "default").description("show or set the number of copies of new volumes")
+  clientCommand(volume, "default").description("show or set how many nodes keep a copy of each new volume")
     .addOption(copies())
     .addOption(jsonOption())
     .action(async (options) => finish(await (await load()).volumeDefault(options, io)));

@@ -13,23 +13,27 @@ import { parseDuration } from "../../parse/duration.ts";
 /** Adds the commands for the webhook. */
 export function addWebhookCommands(program: Command, io: Io, finish: Finish): void {
   const commands = () => import("./webhook.ts");
-  const webhook = program.command("webhook").description("report failures and recoveries to a URL");
-  clientCommand(webhook, "set").description("read the URL from standard input, test it, and store it")
+  const webhook = program.command("webhook").description(
+    "send notifications of failures and recoveries to a URL",
+  );
+  clientCommand(webhook, "set").description(
+    "set the webhook URL, which is read from standard input and tested first",
+  )
     .addOption(
       parsed(
         "--after <time>",
-        "report only problems that last this long",
+        "notify only about problems that last at least this long",
         (text) => parseDuration(text, { minMs: 1_000, maxMs: 86_400_000 }),
       ).default(30_000, "30s"),
     )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookSet(options, io)));
   clientCommand(webhook, "status").description(
-    "show what was reported; fails if the last message was not delivered",
+    "show what the webhook has reported; exits with 1 if the last notification was not delivered",
   )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookStatus(options, io)));
-  clientCommand(webhook, "remove").description("stop reporting, and forget the URL")
+  clientCommand(webhook, "remove").description("stop sending notifications, and delete the webhook URL")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookRemove(options, io)));
 }

@@ -34,7 +34,9 @@ export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
 
 /** Adds the commands spawn, list and logs to `parent`: the top level or, as in the Go original, `cluster`. */
 export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): void {
-  const spawn = parent.command("spawn").description("start a workload");
+  const spawn = parent.command("spawn").description(
+    "start a standalone workload (one container or microVM) from an image, without a Compose file",
+  );
   const readSpawnOptions = addSpawnOptions(spawn);
   addClientOptions(spawn).argument("[image...]", "the image, optionally followed by -- and a command")
     .usage("[options] IMAGE [-- ARGUMENT…]")
@@ -48,30 +50,42 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
 
 /** Adds `list` and Compose's `ps`, which differ only in what has stopped. */
 function addList(parent: Command, io: Io, finish: Finish): void {
-  for (const [name, subject] of [["list", "all workloads"], ["ps", "workloads that have not stopped"]]) {
-    clientCommand(parent, name).description(`list ${subject}; in a project's folder, only its own`)
+  for (
+    const [name, subject] of [["list", "all workloads (containers and microVMs)"], [
+      "ps",
+      "the workloads (containers and microVMs) that have not stopped",
+    ]]
+  ) {
+    clientCommand(parent, name).description(`list ${subject}; in a project's directory, only that project's`)
       .argument("[ids...]", "only these services, applications or workloads")
-      .option("-A, --all-apps", "list those of the whole cluster, even in a project's folder")
+      .option("-A, --all-apps", "list the workloads of the whole cluster, even in a project's directory")
       .addOption(
-        switchOption("-a, --all", "also stopped ones, and the jobs of services").hideHelp(name === "list"),
-      )
-      .addOption(
-        onlyFlag(
-          collected("--status <state>", "only those in a state of Docker, such as exited", parseState),
+        switchOption("-a, --all", "also list stopped workloads, and one-off containers from run").hideHelp(
+          name === "list",
         ),
       )
-      .addOption(onlyFlag(collected("--filter <status=state>", "the same", parseStateFilter).hideHelp()))
-      .addOption(switchOption("--services", "names of their services only"))
-      .option("-q, --quiet", "ids only")
       .addOption(
         onlyFlag(
-          new Option("--format <format>", "json: a line with Compose's fields for each").choices([
+          collected("--status <state>", "only workloads in this Docker state, such as exited", parseState),
+        ),
+      )
+      .addOption(
+        onlyFlag(collected("--filter <status=state>", "the same as --status", parseStateFilter).hideHelp()),
+      )
+      .addOption(switchOption("--services", "print only the service names"))
+      .option("-q, --quiet", "print only the workload ids")
+      .addOption(
+        onlyFlag(
+          new Option(
+            "--format <format>",
+            "output format; json prints one line per workload, with the fields of docker compose ps",
+          ).choices([
             "table",
             "json",
           ]),
         ),
       )
-      .addOption(switchOption("--no-trunc", "all columns, also on a narrow terminal"))
+      .addOption(switchOption("--no-trunc", "print all columns, even on a narrow terminal"))
       .addOption(jsonOption())
       .action(async (ids, options) => {
         const { list } = await import("./list.ts");
@@ -92,22 +106,31 @@ function parseStateFilter(text: string): string {
 
 function addLogs(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "logs").description("print the logs of services or workloads")
-    .argument("[ids...]", "services, applications or workloads; the project by default")
-    .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
-    .option("-f, --follow", "follow new output, also when a workload restarts or moves")
+    .argument("[ids...]", "services, applications or workloads (default: the current project)")
+    .addOption(
+      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
+    )
+    .option(
+      "-f, --follow",
+      "keep printing new output, even when a workload restarts or moves to another node",
+    )
     .addOption(
       parsed(
         "-n, --tail <lines>",
-        "only the last lines, or all",
+        'print only this many lines from the end of the log, or "all"',
         (text) => text === "all" ? Infinity : parseInteger(text, 0, MAX_TAIL),
       ),
     )
     .addOption(
-      parsed("--since <time>", "only lines since a time, or for a duration such as 10m", parseMoment),
+      parsed(
+        "--since <time>",
+        "only lines since this time, or since a duration ago such as 10m",
+        parseMoment,
+      ),
     )
-    .addOption(parsed("--until <time>", "only lines until a time", parseMoment))
-    .option("--no-color", "print the names without colors")
-    .option("--no-log-prefix", "print no names before the lines")
+    .addOption(parsed("--until <time>", "only lines up to this time", parseMoment))
+    .option("--no-color", "do not color the service names")
+    .option("--no-log-prefix", "do not print the service name before each line")
     .option("-t, --timestamps", "print the time of each line")
     .addOption(jsonOption())
     .action(async (ids, options) => {
@@ -119,9 +142,9 @@ function addLogs(parent: Command, io: Io, finish: Finish): void {
 /** Adds the commands that work with running workloads, and `run`. */
 export function addRunningWorkloadCommands(program: Command, io: Io, finish: Finish): void {
   clientCommand(program, "stats").description(
-    "show the resource use of workloads, refreshed on a terminal",
+    "show the live resource use of workloads, like docker stats",
   )
-    .argument("[ids...]", "ids or names; all workloads by default")
+    .argument("[ids...]", "ids or names of workloads (default: all)")
     .addOption(impliedOption("--no-trunc"))
     .option("--no-stream", "print once instead of refreshing")
     .addOption(jsonOption())
@@ -129,10 +152,12 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { stats } = await import("./stats.ts");
       finish(await stats(ids, options, io));
     });
-  clientCommand(program, "cp").description("copy files between a workload and this machine, or from a backup")
+  clientCommand(program, "cp").description(
+    "copy files between a workload and this machine, or out of a backup",
+  )
     .argument("<source>", "ID:/path or a local path; - reads a tar archive")
     .argument("<target>", "ID:/path or a local path; - writes a tar archive")
-    .option("-a, --archive", "keep owners and all permissions")
+    .option("-a, --archive", "preserve the files' owners and all permission bits")
     .addOption(
       onlyFlag(
         parsed("--at <time>", 'copy from the newest backup up to this time, or "latest"', parseBackupTime),
@@ -147,14 +172,22 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { cp } = await import("./cp.ts");
       finish(await cp(source, target, options, io));
     });
-  workloadCommand(program, "inspect").description("show a workload; with --json everything known about it")
+  workloadCommand(program, "inspect").description("show the details of a workload; --json prints all fields")
     .addOption(jsonOption())
     .action(async (id, options) => {
       const { inspect } = await import("./inspect.ts");
       finish(await inspect(id ?? options.id, options, io));
     });
-  workloadCommand(program, "extend").description("postpone the removal of a workload that has a --ttl")
-    .addOption(parsed("--ttl <duration>", "time from now (default: the workload's --ttl)", parseTtl))
+  workloadCommand(program, "extend").description(
+    "postpone the automatic removal of a workload that was started with --ttl",
+  )
+    .addOption(
+      parsed(
+        "--ttl <duration>",
+        "remove the workload this long from now (default: its original --ttl)",
+        parseTtl,
+      ),
+    )
     .action(async (id, options) => {
       const { extend } = await import("./extend.ts");
       finish(await extend(id ?? options.id, options, io));
@@ -166,12 +199,22 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { portForward } = await import("./port_forward.ts");
       finish(await portForward({ id, ports }, options, io));
     });
-  workloadCommand(program, "attach").description("connect to a workload's input and output")
+  workloadCommand(program, "attach").description(
+    "connect this terminal to a running workload's input and output",
+  )
     .option("--no-stdin", "do not connect standard input")
-    .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q")
-    .option("--no-sig-proxy", "do not forward signals")
+    .option(
+      "--detach-keys <keys>",
+      "key sequence that disconnects and leaves the process running",
+      "ctrl-p,ctrl-q",
+    )
+    .option("--no-sig-proxy", "do not forward signals, such as Ctrl-C, to the workload")
     .addOption(
-      parsed("-n, --tail <lines>", "show the last lines first", (text) => parseInteger(text, 0, MAX_TAIL)),
+      parsed(
+        "-n, --tail <lines>",
+        "first print this many lines of earlier output",
+        (text) => parseInteger(text, 0, MAX_TAIL),
+      ),
     )
     .action(async (id, options) => {
       const { attach } = await import("./attach.ts");
@@ -185,7 +228,7 @@ function addRun(parent: Command, io: Io, finish: Finish): void {
   const run = parent.command("run").description("run a one-off command in a new container");
   const readRunOptions = addRunOptions(run);
   addClientOptions(run).passThroughOptions()
-    .argument("[image...]", "a service of the project or an image, and the command")
+    .argument("[image...]", "a service of the project or an image, followed by the command")
     .usage("[options] SERVICE|IMAGE [ARGUMENT…]")
     .action(async (words, options) => {
       const { run } = await import("./run.ts");
@@ -195,8 +238,16 @@ function addRun(parent: Command, io: Io, finish: Finish): void {
 
 function addExec(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "exec").description("run a command inside a service or workload")
-    .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
-    .addOption(onlyFlag(new Option("-d, --detach", "run it in the background, without input and output")))
+    .addOption(
+      parsed(
+        "--id <id>",
+        "id or name of the workload, as an alternative to the first argument",
+        parseWorkloadId,
+      ),
+    )
+    .addOption(
+      onlyFlag(new Option("-d, --detach", "run the command in the background, without input and output")),
+    )
     .option("-i, --interactive", "connect standard input (the default for a service, and with -T)")
     .option("-t, --tty", "allocate a terminal")
     .option(
@@ -212,9 +263,13 @@ function addExec(parent: Command, io: Io, finish: Finish): void {
     )
     .option("-u, --user <user[:group]>", "user to run as, by name or uid")
     .option("-w, --workdir <dir>", "working directory")
-    .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q")
+    .option(
+      "--detach-keys <keys>",
+      "key sequence that disconnects and leaves the process running",
+      "ctrl-p,ctrl-q",
+    )
     .passThroughOptions()
-    .argument("[id...]", "the workload, the command and its arguments")
+    .argument("[id...]", "the service or workload, followed by the command and its arguments")
     .usage("[options] ID COMMAND [ARGUMENT…]")
     .action(async (words, options) => {
       const { exec } = await import("./exec.ts");

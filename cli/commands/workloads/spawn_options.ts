@@ -197,7 +197,9 @@ function isNetworkMode(text: string): boolean {
 }
 
 function namespaceOption<Flags extends string>(flags: Flags, shared: string) {
-  return new Option(flags, `host: share the node's ${shared}`).choices(["host", "private"] as const);
+  return new Option(flags, `"host" shares the node's ${shared} with the workload`).choices(
+    ["host", "private"] as const,
+  );
 }
 
 /** Adds the options of `hypercore run`. Returns a function that reads their values after parsing. */
@@ -213,22 +215,33 @@ export function addRunOptions(command: Command): () => RunOptions {
     "do not allocate a terminal (a service gets one by default when run from a terminal)",
   );
   const whole = command.option("--rm", "remove the container when it exits")
-    .addOption(onlyFlag(new Option("-d, --detach", "run it in the background, and print its id")))
+    .addOption(onlyFlag(new Option("-d, --detach", "run the container in the background, and print its id")))
     .addOption(
       onlyFlag(
-        new Option("--pull <policy>", "replaces the pull_policy of a service").choices(
+        new Option("--pull <policy>", "when to pull the image; overrides the service's pull_policy").choices(
           ["always", "missing", "never"] as const,
         ),
       ),
     )
     .addOption(impliedOption("--quiet-pull"))
-    .option("--no-deps", "do not start the services that a service depends on")
+    .option("--no-deps", "do not start the service's dependencies")
     .addOption(mountDataOption())
     .addOption(verboseOption())
-    .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
+    .addOption(
+      onlyFlag(
+        new Option(
+          "-y, --yes",
+          "grant the container the access that it needs outside the project, such as host paths, without asking",
+        ),
+      ),
+    )
     .addOption(grantOption())
-    .addOption(onlyFlag(new Option("--build", "build the image of a service even if it exists")))
-    .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
+    .addOption(onlyFlag(new Option("--build", "rebuild the service's image even if it already exists")))
+    .option(
+      "--detach-keys <keys>",
+      "key sequence that disconnects and leaves the process running",
+      "ctrl-p,ctrl-q",
+    );
   return () => whole.opts();
 }
 
@@ -252,10 +265,19 @@ export function addSpawnOptions(command: Command): () => SpawnOptions {
 function addImageOptions(command: Command) {
   return command
     .addOption(
-      parsed("--image-ref <ref>", "image, e.g. nginx:1 or registry.example/web@sha256:…", parseImageRef),
+      parsed(
+        "--image-ref <ref>",
+        "image to run, e.g. nginx:1 or registry.example/web@sha256:…",
+        parseImageRef,
+      ),
     )
     .addOption(parsed("--image <ref>", "the same as --image-ref", parseImageRef))
-    .addOption(new Option("--hac <file>", "read a hac.toml; flags override it"));
+    .addOption(
+      new Option(
+        "--hac <file>",
+        "read the image and resources of a microVM from a hac.toml file; flags override the file",
+      ),
+    );
 }
 
 /** Adds the options for the environment, runtime and standard streams. */
@@ -269,27 +291,43 @@ function addProgramOptions(command: Command) {
       ),
     )
     .addOption(
-      collected("--env-file <file>", "environment variables as in Docker's env files", (path) => path),
+      collected(
+        "--env-file <file>",
+        "read environment variables from this file, as docker run --env-file does",
+        (path) => path,
+      ),
     )
     .addOption(
       collected(
         "--secret <name[:/path|=VAR]>",
-        "secret as a file, by default /run/secrets/NAME, or as the variable VAR",
+        "give the workload a secret, as a file (default: /run/secrets/NAME) or as the environment variable VAR",
         parseSecret,
       ),
     )
     .addOption(
       new Option(
         "--runtime <name>",
-        "runc, crun, runsc, vm (a virtual machine) or a containerd runtime",
+        "container runtime: runc, crun, runsc (gVisor), vm (a microVM), or the name of a containerd runtime",
       ),
     )
-    .addOption(collected("--runtime-option <K=V>", "option of the runtime", parsePair))
     .addOption(
-      new Option("--provider <name>", `run it in a virtual machine, with one of ${VM_PROVIDERS.join(", ")}`),
+      collected(
+        "--runtime-option <K=V>",
+        "option for the runtime, e.g. kernel=PATH for --runtime vm",
+        parsePair,
+      ),
     )
     .addOption(
-      new Option("--userns <mode>", "host: root in the workload is root on the host, for images that need it")
+      new Option(
+        "--provider <name>",
+        `run the workload in a microVM with this hypervisor: ${VM_PROVIDERS.join(", ")}`,
+      ),
+    )
+    .addOption(
+      new Option(
+        "--userns <mode>",
+        '"host" turns off the user namespace, so that root in the workload is root on the node',
+      )
         .choices(["host"] as const),
     )
     .addOption(new Option("-t, --tty", "allocate a terminal"))
@@ -299,32 +337,48 @@ function addProgramOptions(command: Command) {
 /** Adds the options for the main process, which override the image's configuration. */
 function addProcessOptions(command: Command) {
   return command
-    .option("--entrypoint <program>", "replaces the image's entrypoint and command; empty for none")
-    .option("-u, --user <user[:group]>", "user of the main process, by name in the image or by number")
-    .addOption(collected("--group-add <group>", "further group, by name in the image or by number", String))
+    .option(
+      "--entrypoint <program>",
+      "run this program instead of the image's entrypoint and command; an empty value clears the entrypoint",
+    )
+    .option("-u, --user <user[:group]>", "user to run as: a name from the image, or a uid")
+    .addOption(
+      collected(
+        "--group-add <group>",
+        "additional group of the user: a name from the image, or a gid",
+        String,
+      ),
+    )
     .option("-w, --workdir <path>", "working directory of the main process")
     .option("--init", "run an init process that forwards signals and reaps zombies")
-    .option("--stop-signal <signal>", "signal that asks the workload to end, e.g. SIGQUIT")
+    .option("--stop-signal <signal>", "signal that asks the workload to stop, e.g. SIGQUIT")
     .addOption(
-      parsed("--stop-timeout <duration>", "wait before SIGKILL, e.g. 30s (default: 5s)", parseStopTimeout),
+      parsed(
+        "--stop-timeout <duration>",
+        "how long to wait for the workload to stop before killing it, e.g. 30s (default: 5s)",
+        parseStopTimeout,
+      ),
     );
 }
 
 /** Adds the options for the privileges of the main process. */
 function addSecurityOptions(command: Command) {
   return command
-    .addOption(collected("--cap-add <capability>", "adds a capability, e.g. NET_ADMIN", (name) => name))
-    .addOption(collected("--cap-drop <capability>", "removes a capability, or ALL", (name) => name))
-    .option("--privileged", "give it all capabilities and devices of its node, or of its microVM")
-    .addOption(namespaceOption("--pid <mode>", "processes"))
+    .addOption(collected("--cap-add <capability>", "add a Linux capability, e.g. NET_ADMIN", (name) => name))
+    .addOption(collected("--cap-drop <capability>", "drop a Linux capability, or ALL", (name) => name))
+    .option(
+      "--privileged",
+      "give the workload all capabilities and all devices of the node (in a microVM: of the microVM)",
+    )
+    .addOption(namespaceOption("--pid <mode>", "process ids"))
     .addOption(namespaceOption("--ipc <mode>", "shared memory"))
     .addOption(namespaceOption("--uts <mode>", "host name"))
     .addOption(namespaceOption("--cgroupns <mode>", "cgroup namespace"))
-    .option("--read-only", "make its root file system read-only; volumes stay writable")
+    .option("--read-only", "make the root file system read-only; volumes stay writable")
     .addOption(
       collected(
         "--security-opt <key=value>",
-        "no-new-privileges=false, seccomp=FILE|unconfined, apparmor=PROFILE|unconfined or systempaths=unconfined",
+        "security option: no-new-privileges=false, seccomp=FILE|unconfined, apparmor=PROFILE|unconfined or systempaths=unconfined",
         parseSecurityOpt,
       ),
     );
@@ -334,38 +388,52 @@ function addSecurityOptions(command: Command) {
 function addKernelOptions(command: Command) {
   return command
     .addOption(
-      collected("--ulimit <name=soft[:hard]>", "limit of each process, e.g. memlock=-1", parseUlimit),
+      collected(
+        "--ulimit <name=soft[:hard]>",
+        "resource limit (ulimit) for each process, e.g. memlock=-1",
+        parseUlimit,
+      ),
     )
     .addOption(
-      collected("--sysctl <K=V>", "kernel parameter of its own network or IPC namespace", parsePair),
+      collected(
+        "--sysctl <K=V>",
+        "set a kernel parameter in the workload's network or IPC namespace",
+        parsePair,
+      ),
     )
-    .option("--hostname <name>", "host name (default: its name or id)")
+    .option("--hostname <name>", "host name inside the workload (default: the workload's name or id)")
     .addOption(
       collected(
         "--network <name>",
-        "private network, whose members reach each other by name; or host, none, internet-only, container:NAME",
+        "join this private network, in which workloads reach each other by name; or use the mode host, none, internet-only or container:NAME",
         (text) => isNetworkMode(text) ? text : parseNetworkName(text),
       ),
     )
     .addOption(
       collected(
         "--add-host <name=address>",
-        "entry in /etc/hosts; the address host-gateway is the node's",
+        "add an entry to /etc/hosts; host-gateway stands for the node's address",
         (entry) => entry,
       ),
     )
     .addOption(
       collected(
         "--device <path[:path][:rw]|name>",
-        "device or directory of devices of the node, or CDI name, e.g. nvidia.com/gpu=all",
+        "give the workload a device of the node: a path, a directory of devices, or a CDI name such as nvidia.com/gpu=all",
         (text) => text,
       ),
     )
-    .addOption(collected("--log-opt <K=V>", "max-size=10m and max-file=3 limit its log", parsePair))
+    .addOption(
+      collected(
+        "--log-opt <K=V>",
+        "limit the workload's log files, e.g. max-size=10m and max-file=3",
+        parsePair,
+      ),
+    )
     .addOption(
       parsed(
         "--memory-reservation <bytes>",
-        "memory guaranteed to it when the node runs low, e.g. 256m (default: none)",
+        "memory that the workload keeps even when the node runs low, e.g. 256m (default: none)",
         parseBytes,
       ),
     );
@@ -374,26 +442,28 @@ function addKernelOptions(command: Command) {
 /** Adds the options for placement, name and labels. */
 function addPlacementOptions(command: Command) {
   return command
-    .addOption(parsed("--name <name>", "name, usable wherever an id is", parseName))
-    .addOption(collected("-l, --label <K=V>", "label that policies select by", parsePair))
+    .addOption(
+      parsed("--name <name>", "name of the workload, which commands accept in place of its id", parseName),
+    )
+    .addOption(collected("-l, --label <K=V>", "label of the workload, which policies can match", parsePair))
     .addOption(
       new Option(
         "--policy <file|name>",
-        "policy to apply in addition to the cluster's: a file, or a name on the agent",
+        "placement policy to apply in addition to the cluster's policy: a file, or the name of a policy in the agent's --policy-dir",
       ),
     )
-    .addOption(new Option("--node <name>", "run on this node only, by name or id"))
+    .addOption(new Option("--node <name>", "run only on the node with this name or id"))
     .addOption(
       collected(
         "--constraint <rule>",
-        "key=value, key!=value, key=~regexp or key, over a node's tags",
+        "run only on nodes whose tags match: key=value, key!=value, key=~regexp, or key alone",
         (text) => text,
       ),
     )
     .addOption(
       new Option(
         "--spread <tag>",
-        'prefer values of this tag (or "node") with the fewest workloads of the image',
+        'spread workloads of this image evenly over the values of a node tag, such as zone; "node" spreads them over nodes',
       ),
     );
 }
@@ -402,13 +472,16 @@ function addPlacementOptions(command: Command) {
 function addCallOptions(command: Command) {
   return command
     .addOption(
-      new Option("--schedule <cron>", 'start a new workload at each due time, e.g. "0 3 * * *" or @daily'),
+      new Option("--schedule <cron>", 'run the workload on a cron schedule, e.g. "0 3 * * *" or @daily'),
     )
     .addOption(new Option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)"))
     .addOption(
-      new Option("--request-id <text>", "a repeated request with the same id returns the first workload"),
+      new Option(
+        "--request-id <text>",
+        "idempotency key: repeating the command with the same key returns the existing workload instead of starting another",
+      ),
     )
-    .addOption(new Option("--dry-run", "print the node that would run it; start nothing"))
+    .addOption(new Option("--dry-run", "show which node would run the workload, without starting it"))
     .addOption(jsonOption());
 }
 
@@ -416,11 +489,19 @@ function addCallOptions(command: Command) {
 function addResourceOptions(command: Command) {
   return command
     .addOption(
-      parsed("--ttl <duration>", "remove it this long after its start, unless it is extended", parseTtl),
+      parsed(
+        "--ttl <duration>",
+        "remove the workload this long after it starts; `extend` postpones that",
+        parseTtl,
+      ),
     )
-    .addOption(parsed("--cpu <count>", "vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
+    .addOption(parsed("--cpu <count>", "CPU limit in vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
     .addOption(
-      parsed("-m, --mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
+      parsed(
+        "-m, --mem <MiB>",
+        "memory limit in MiB or with a unit, e.g. 512 or 2g (default: 512)",
+        parseMemoryMib,
+      ),
     )
     .addOption(
       parsed(
@@ -432,7 +513,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--connections-limit <count>",
-        "maximum number of open outgoing connections (default: a share of the node)",
+        "maximum number of open outgoing connections (default: set by the agent's --connection-share)",
         (text) => parseInteger(text, 1, 32_768),
       ),
     )
@@ -446,14 +527,14 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--disk <bytes>",
-        "size of its own file system, and limit of its volumes, e.g. 10g (default: what the node has free)",
+        "size limit of the workload's root file system and of its volumes, e.g. 10g (default: the node's free space)",
         parseBytes,
       ),
     )
     .addOption(
       parsed(
         "--disk-rate <bytes>",
-        "maximum bytes read from disk, and written, per second, e.g. 50m (default: unlimited)",
+        "limit disk reads and writes to this many bytes per second, e.g. 50m (default: unlimited)",
         parseBytes,
       ),
     )
@@ -461,14 +542,14 @@ function addResourceOptions(command: Command) {
     .addOption(
       collected(
         "-v, --volume <name:path[:ro]>",
-        "mount a persistent volume; append :copies=2 to mirror it",
+        "mount a persistent volume; append :copies=2 to mirror it on two nodes",
         parseVolume,
       ),
     )
     .addOption(
       collected(
         "--mount <type=…,source=…,target=…>",
-        "volume, directory of the node (bind) or tmpfs; also readonly and size=…",
+        "mount a volume, a host path (bind) or a tmpfs, as with docker run --mount; also takes readonly and size=…",
         parseMount,
       ),
     )
@@ -476,7 +557,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--backup <every=…,stores=…,keep=…>",
-        "back up its volumes to other nodes, e.g. every=15m (stores=1, keep=24)",
+        "back up the workload's volumes to other nodes, e.g. every=15m; stores is the number of nodes (default: 1), keep the number of backups (default: 24)",
         parseBackupPolicy,
       ),
     );
@@ -488,49 +569,51 @@ function addRequestOptions(command: Command) {
     .addOption(
       accumulated(
         "--ports <host:container[/h2c],…>",
-        "HTTP ports that workloads share, routed by the host name of their URLs; /h2c for gRPC",
+        "serve HTTP through the proxy, which routes by host name, so workloads can share a host port; append /h2c for gRPC",
         (text, previous: Map<number, PortTarget> | undefined) => parsePorts(text, previous),
       ),
     )
     .addOption(
       collected(
         "-p, --publish <[ip:]host:port[/udp]>",
-        "as in Docker: a TCP or UDP port or range of its own, on every node; /proxy for the PROXY protocol",
+        "publish a TCP or UDP port or port range on every node; append /proxy to send the PROXY protocol header",
         parsePublished,
       ),
     )
     .addOption(
       collected(
         "--domain <name>",
-        "additional host name, outside the cluster's base URL",
+        "also route HTTP requests for this domain to the workload",
         parseDomainName,
       ),
     )
     .addOption(
       parsed(
         "--response-timeout <duration>",
-        "maximum time until a response begins, e.g. 5m (default: 60s)",
+        "how long the proxy waits for the workload to begin a response, e.g. 5m (default: 60s)",
         parseProxyTimeout,
       ),
     )
     .addOption(
       parsed(
         "--idle-timeout <duration>",
-        "maximum pause within a response (default: 60s), except for event streams and WebSockets",
+        "how long the proxy waits for more data in the middle of a response (default: 60s); not for event streams and WebSockets",
         parseProxyTimeout,
       ),
     )
     .addOption(
       parsed(
         "--sleep-after <duration>",
-        "stop it after this time without requests; the next request wakes it (default: never)",
+        "stop the workload after this long without requests; the next request starts it again (default: never)",
         parseSleepAfter,
       ),
     )
     .addOption(
-      collected("--dns <address>", "name server of the workload, instead of the node's", parseIpv4Address),
+      collected("--dns <address>", "DNS server for the workload (default: the node's)", parseIpv4Address),
     )
-    .addOption(collected("--dns-search <domain>", "search domain, instead of the node's", String));
+    .addOption(
+      collected("--dns-search <domain>", "DNS search domain for the workload (default: the node's)", String),
+    );
 }
 
 /** Adds the options for restarts and health checks. */
@@ -539,39 +622,54 @@ function addHealthOptions(command: Command) {
     .addOption(
       parsed(
         "--restart <policy>",
-        "no, on-failure[:N] or always; only always restarts it after exit code 0 (default: on-failure)",
+        "when to restart the workload after it exits: no, on-failure[:N] or always (default: on-failure)",
         parseRestart,
       ),
     )
-    .option("--health-cmd <command>", "checks the workload with this shell command; exit code 0 is healthy")
-    .option("--health-http <path>", "checks it with a GET request to its first port; 200 to 399 is healthy")
-    .addOption(parsed("--health-interval <duration>", "time between checks (default: 30s)", parseHealthTime))
+    .option(
+      "--health-cmd <command>",
+      "shell command that checks the workload's health; exit code 0 means healthy",
+    )
+    .option(
+      "--health-http <path>",
+      "check the workload's health with a GET request for this path on its first port; status 200 to 399 means healthy",
+    )
     .addOption(
-      parsed("--health-timeout <duration>", "maximum time of a check (default: 30s)", parseHealthTime),
+      parsed("--health-interval <duration>", "time between health checks (default: 30s)", parseHealthTime),
+    )
+    .addOption(
+      parsed(
+        "--health-timeout <duration>",
+        "how long one health check may take (default: 30s)",
+        parseHealthTime,
+      ),
     )
     .addOption(
       parsed(
         "--health-retries <count>",
-        "failures in a row that make it unhealthy (default: 3)",
+        "number of failed health checks in a row that make the workload unhealthy (default: 3)",
         (text) => parseInteger(text, 1, MAX_HEALTH_RETRIES),
       ),
     )
     .addOption(
       parsed(
         "--health-start-period <duration>",
-        "time after the start in which failures do not count (default: one interval)",
+        "time after the start during which failed health checks do not count (default: one --health-interval)",
         parseHealthTime,
       ),
     )
     .addOption(
       parsed(
         "--health-start-interval <duration>",
-        "maximum time between checks until the first success (default: 5s)",
+        "maximum time between health checks until the first one succeeds (default: 5s)",
         parseHealthTime,
       ),
     )
     .addOption(
-      new Option("--health-on-failure <action>", "restart: restarts it when it is unhealthy (default: none)")
+      new Option(
+        "--health-on-failure <action>",
+        "what to do when the workload becomes unhealthy (default: none)",
+      )
         .choices(["none", "restart"] as const),
     )
     .option("--no-healthcheck", "disable the image's health check");
