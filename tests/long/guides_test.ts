@@ -45,7 +45,16 @@ const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) =>
 const TUTORIALS: Record<string, Tutorial> = {
   "README.md": {
     omitted: /install|node add|--from-docker|agent --join|chmod|make /,
-    prints: { "curl ": /"web"/, "join-token": /--join \S+@/ },
+    prints: {
+      "curl ": /"web"/,
+      "join-token": /--join \S+@/,
+      "node list": /^n3 .* alive/m,
+      "--dry-run": /\bn\d\b/,
+      "--ports": /blog\.\S+:8081/,
+      "policy explain": /\bn\d\b/,
+      "beacon": /^n3 /m,
+      "proof verify": /\bVALID\b/,
+    },
     after: "until curl http://10.77.0.3:8080/; do sleep 1; done",
   },
   "docs/reference/api.md": {
