@@ -370,7 +370,7 @@ function addSecurityOptions(command: Command) {
       "--privileged",
       "give the workload all capabilities and all devices of the node (in a microVM: of the microVM)",
     )
-    .addOption(namespaceOption("--pid <mode>", "process ids"))
+    .addOption(namespaceOption("--pid <mode>", "process namespace"))
     .addOption(namespaceOption("--ipc <mode>", "shared memory"))
     .addOption(namespaceOption("--uts <mode>", "host name"))
     .addOption(namespaceOption("--cgroupns <mode>", "cgroup namespace"))
