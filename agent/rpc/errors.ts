@@ -4,6 +4,7 @@ import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
+import { ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
 
 const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   invalid: Code.InvalidArgument,
@@ -29,7 +30,10 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
       { desc: ExecStartFailureSchema, value: { exitCode: error.exitCode } },
     ]);
   }
-  if (error instanceof RuntimeError) return new ConnectError(error.message, CODES[error.code]);
+  if (error instanceof RuntimeError) {
+    const tag = tagOf(error);
+    return new ConnectError(error.message, CODES[error.code], tag && { [ERROR_TAG_HEADER]: tag });
+  }
   // Node's streams throw an error of this name that is no DOMException.
   if (error instanceof Error && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);

@@ -31,6 +31,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     exitReason: record.exitReason,
     notice: [workload.diskWarning ?? record.notice, restoreNotice].filter(Boolean).join("; "),
     reason: reason || (record.exitReason === undefined ? "" : `restarted: ${record.exitReason}`),
+    reasonCode: hasEndedUnseen ? undefined : workload.reasonCode,
     lastSleep: phase === "sleeping" || phase === "running" ? record.lastSleep : undefined,
     health: workload.health?.status,
     healthReason: workload.health?.reason,

@@ -1,10 +1,10 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { conditionRefusal, startsNothing } from "../cluster/state/core/liveness/conditions.ts";
-import { STOPPED_ON_REQUEST } from "../cluster/state/core/workload_change.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
+import { type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeState, HELD_LABELS, movingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
@@ -14,6 +14,7 @@ import type { Workload } from "./workload.ts";
 
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
+const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
 /** Poll interval while the new process starts, milliseconds. */
 const POLL_MS = 50;
 
@@ -84,7 +85,7 @@ export function suspendWorkload(
     requireSuspendable(workload);
     const wasRunning = workload.phase === "running";
     try {
-      await endRun(context, workload, { reason: STOPPED_ON_REQUEST, graceMs });
+      await endRun(context, workload, { reason: STOPPED_ON_REQUEST, code: "stopped-on-request", graceMs });
       const record = { ...workload.record, isSuspended: true, isHeld: false, isAsleep: false };
       await context.options.engine.setLabels(workload.id, encodeState(record));
       workload.record = record;
@@ -101,7 +102,7 @@ export function suspendWorkload(
 
 /** Enters the phase "stopped", and releases the workload's CPU and memory. */
 export function enterStopped({ ledger }: WorkloadContext, workload: Workload): void {
-  workload.enter("stopped", STOPPED_ON_REQUEST);
+  workload.enter("stopped", STOPPED_ON_REQUEST, "stopped-on-request");
   ledger.adopt(workload.id, allocationOf(workload));
 }
 
@@ -149,7 +150,7 @@ export function interruptWorkload(
 export async function endRun(
   context: WorkloadContext,
   workload: Workload,
-  { reason, graceMs }: { reason: string; graceMs?: number },
+  { reason, code, graceMs }: { reason: string; code?: ReasonCode; graceMs?: number },
 ): Promise<void> {
   const { engine } = context.options;
   const address = isExposed(workload.spec) ? workload.routable.address : undefined;
@@ -159,7 +160,7 @@ export async function endRun(
   // Stored first, so that the next agent starts the process again if this one is killed.
   await engine.setLabels(workload.id, { ...HELD_LABELS, ...movingLabels(isMoving) });
   workload.record = { ...workload.record, isHeld: true, isMoving };
-  workload.enter("backing-off", reason);
+  workload.enter("backing-off", reason, code);
   await context.drain(workload, { address, withinMs: graceMs });
   await engine.end(workload.id, {
     graceMs: graceMs ?? workload.spec.stopGraceMs,

@@ -1,15 +1,13 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
 import { parseStored } from "../spec/mod.ts";
 import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
-
-/** Reason of the workloads that stop with their machine. */
-export const SHUTTING_DOWN = "its node is shutting down";
 
 /**
  * Stops the processes of all workloads because the machine shuts down, each before those it depends on, with its stop signal and
@@ -21,7 +19,7 @@ export async function shutDown(context: WorkloadContext): Promise<void> {
   context.isShuttingDown = true;
   const all = [...workloads.values()];
   for (const { id, abort } of all) {
-    abort.abort(new RuntimeError("unavailable", `Cannot start workload "${id}": ${SHUTTING_DOWN}`));
+    abort.abort(new RuntimeError("unavailable", `Cannot start workload "${id}": its node is shutting down`));
   }
   await stopInOrder(all, {
     dependenciesOf,
@@ -41,7 +39,7 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
     if (workload.phase !== "stopping") {
       const address = isExposed(spec) ? workload.routable.address : undefined;
       workload.setTimer(undefined);
-      workload.enter("backing-off", SHUTTING_DOWN);
+      workload.enter("backing-off", STATE_REASONS["node-shutting-down"], "node-shutting-down");
       await context.drain(workload, { address, withinMs: graceMs });
     }
     await engine.end(id, { graceMs, signal: closing.signal });

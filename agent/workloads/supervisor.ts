@@ -2,6 +2,7 @@ import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
+import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { pendingDependency } from "./boot_order.ts";
 import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -114,7 +115,7 @@ export class Supervisor {
       this.#context.emit("exited", id, exit);
       return await this.#finish(workload, outcome, exit);
     }
-    workload.enter("backing-off", `ended: ${exit}`);
+    workload.enter("backing-off", STATE_REASONS.exited + exit, "exited");
     // The system clock may have been set back since the end of the run.
     const delayMs = workload.skipsBackoff
       ? 0

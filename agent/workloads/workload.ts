@@ -8,6 +8,7 @@ import type { ContainerInfo } from "../../runtime/engine.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
+import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { Belief, Phase } from "./reconcile.ts";
 import type { Routable } from "./routes.ts";
@@ -92,6 +93,7 @@ export class Workload {
   container?: ContainerInfo;
   /** Reason why the workload does not run. */
   reason = "";
+  reasonCode: ReasonCode | undefined;
   /** Result of the health checks; absent while the workload does not run, and if it has neither a health check nor a probation. */
   health?: WorkloadHealth;
   /**
@@ -169,7 +171,9 @@ export class Workload {
     this.#changed(this);
   }
 
-  enter(phase: Phase, reason = ""): void {
+  /** Changes the phase. A reason that stays the same keeps its code. */
+  enter(phase: Phase, reason = "", code?: ReasonCode): void {
+    if (reason !== this.reason || code !== undefined) this.reasonCode = code;
     if (phase !== "backing-off" && phase !== "starting") this.isBooting = false;
     this.phase = phase;
     this.reason = reason;

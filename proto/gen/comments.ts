@@ -198,6 +198,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.changed_at_ms": "Time of the last change, except of the proof.",
   "cluster.services.api.WorkloadState.request_is_cut": "True if secrets or long fields are missing from source_request. Another node needs the complete request to start\nthe workload.",
   "cluster.services.api.WorkloadState.exit_reason": "\"out of memory\", \"the node's memory was full\" or \"unhealthy\" if that ended the latest run; otherwise empty.",
+  "cluster.services.api.WorkloadState.reason_code": "The kind of `reason`, for programs: \"exited\", \"stopped-on-request\", \"node-shutting-down\" or \"cannot-wake\". Empty for\nother reasons, and on nodes that run 0.4.0.",
   "cluster.services.api.WorkloadState.notice": "Warning for the operator about a running workload, such as the loss of its disk.",
   "cluster.services.api.WorkloadState.restart_at_ms": "While it is \"backing-off\": time of the next start, milliseconds since the epoch.",
   "cluster.services.api.WorkloadState.health": "While it runs: \"starting\", \"healthy\" or \"unhealthy\" according to its health check; empty without one. An\nunhealthy workload receives requests only if no replica of its service is healthy.",

@@ -53,7 +53,6 @@ export { type ImageConfig, isDigest } from "./manifest.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
-export { isForOtherPlatform } from "./select.ts";
 export type * from "./types.ts";
 
 /** Time for a registry to resolve a tag, milliseconds. Less than other changes wait for the lock of an application. */

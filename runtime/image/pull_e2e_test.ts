@@ -12,7 +12,6 @@ import {
 import { randomBytes } from "../../tests/support/random.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { dockerConfigCredentials } from "./auth.ts";
-import { isForOtherPlatform } from "./select.ts";
 import { ImageBench, refusal, SNAPSHOTTER } from "./testing.ts";
 
 Deno.test("images are pulled from docker-registry by tag and by digest", async (t) => {
@@ -114,7 +113,7 @@ Deno.test("only this platform's image of an index is downloaded", async () => {
   const single = registry.add(other, "test/single:1");
   await assert.rejects(bench.store.ensure(single), refusal("not-found", /it is for linux\/s390x/));
   for (const name of [foreign, single]) {
-    await assert.rejects(bench.store.checkPlatform(name, { signal }), isForOtherPlatform);
+    await assert.rejects(bench.store.checkPlatform(name, { signal }), { tag: "other-platform" });
   }
 });
 

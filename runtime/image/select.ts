@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import {
   type Descriptor,
   type Document,
@@ -123,6 +123,7 @@ class Selection {
       `Cannot use image "${image}": it has no variant for ${platformName(host)}, only ${
         offered.join(", ") || "entries without a platform"
       }`,
+      { tag: "other-platform" },
     );
   }
 }
@@ -134,10 +135,6 @@ export function requireSuitable(platform: Platform, context: { image: string; ho
   throw new RuntimeError(
     "not-found",
     `Cannot use image "${image}": it is for ${platformName(platform)}, this machine is ${platformName(host)}`,
+    { tag: "other-platform" },
   );
-}
-
-/** Reports whether an error, also one from another node, says that an image is only for other platforms. */
-export function isForOtherPlatform(error: unknown): boolean {
-  return /": it (has no variant for |is for \S+, this machine is )/.test(reasonOf(error));
 }

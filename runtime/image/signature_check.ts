@@ -86,12 +86,14 @@ async function ask(
   }
 }
 
+const NO_SIGNATURE = "the registry has none";
+
 /** Search for a signature that satisfies one rule. */
 class SignerSearch {
   /** The key that signed the image. */
   signer?: { name: string; id: string };
   /** Reason why no signature was valid. */
-  reason = "the registry has none";
+  reason = NO_SIGNATURE;
   readonly #keys: readonly { name: string; id: string; key: KeyObject }[];
   readonly #digest: string;
 
@@ -112,7 +114,7 @@ class SignerSearch {
     if (digests.includes(this.#digest)) this.signer = signer;
     else if (digests.length > 0) this.reason = `the signature in the registry is for ${digests[0]}`;
     else if (signer !== undefined) this.reason = "the signature in the registry is an attestation";
-    else if (this.reason === "the registry has none") this.reason = "those in the registry are by other keys";
+    else if (this.reason === NO_SIGNATURE) this.reason = "those in the registry are by other keys";
     return this.signer !== undefined;
   }
 }

@@ -1,3 +1,5 @@
+import type { ErrorTag, Tagged } from "./error_tags.ts";
+
 /** Kind of a {@linkcode RuntimeError}, which the API maps to a status code. */
 export type RuntimeErrorCode =
   | "invalid" // invalid input of the caller
@@ -14,10 +16,13 @@ export type RuntimeErrorCode =
   | "failed";
 
 /** An operational error of the runtime. Its message reads `Cannot <action> "<x>": <reason>`. */
-export class RuntimeError extends Error {
+export class RuntimeError extends Error implements Tagged {
   override readonly name = "RuntimeError";
-  constructor(readonly code: RuntimeErrorCode, message: string, options?: ErrorOptions) {
+  declare readonly tag?: ErrorTag;
+
+  constructor(readonly code: RuntimeErrorCode, message: string, options?: ErrorOptions & Tagged) {
     super(message, options);
+    if (options?.tag !== undefined) this.tag = options.tag;
   }
 }
 

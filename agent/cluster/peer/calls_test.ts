@@ -4,6 +4,7 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
@@ -180,6 +181,7 @@ Deno.test("errors of a remote handler are rethrown by the call", async () => {
     new RuntimeError("exhausted", "Cannot open more log streams: 64 are open already"),
     new RuntimeError("unavailable", "Cannot ask containerd: it does not answer"),
     new RuntimeError("denied", "Cannot run it: forbidden"),
+    new RuntimeError("not-found", "Cannot use it: in any words", { tag: "other-platform" }),
     new ExecStartError('Cannot exec "x" in "y": executable file not found', 127),
   ];
   await using pair = await startPair({
@@ -195,6 +197,7 @@ Deno.test("errors of a remote handler are rethrown by the call", async () => {
     assert(error instanceof RuntimeError);
     assert.equal(error.code, (thrown[0] as RuntimeError).code);
     assert.equal(error.message, thrown[0].message);
+    assert.equal(tagOf(error), tagOf(thrown[0]));
     assert.equal(
       error instanceof ExecStartError && error.exitCode,
       thrown[0] instanceof ExecStartError && 127,

@@ -214,18 +214,18 @@ export class ClusterView {
  * on another node, so the reason says that it waits for the unreachable node.
  */
 function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
-  const { sourceRequest, reason } = workload;
+  const { sourceRequest } = workload;
   if (workload.mirrored && failoverOf(workload).failsOver) {
     const reason =
       `node "${nodeName}" does not respond, but may still be running it; "hypercore events" shows whether it fails over`;
-    return create(WorkloadStateSchema, { ...workload, status: UNREACHABLE, reason });
+    return create(WorkloadStateSchema, { ...workload, status: UNREACHABLE, reason, reasonCode: "" });
   }
   const isWaiting = sourceRequest !== undefined &&
     (requestedVolumes(sourceRequest).length > 0 || sourceRequest.mounts.some(isPinned));
   return create(WorkloadStateSchema, {
     ...workload,
     status: UNREACHABLE,
-    reason: isWaiting ? `waits for node "${nodeName}": its data is there` : reason,
+    ...isWaiting && { reason: `waits for node "${nodeName}": its data is there`, reasonCode: "" },
   });
 }
 

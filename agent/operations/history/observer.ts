@@ -6,7 +6,7 @@ import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { lastComplete } from "../../scheduling/apps/core/partial_revision.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { usesHttp } from "../../spec/routing.ts";
-import { SHUTTING_DOWN } from "../../workloads/shutdown.ts";
+import { hasReason } from "../../spec/state_reasons.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
 import type { LastRun } from "./history_store.ts";
 
@@ -169,7 +169,7 @@ export class Observer {
   #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {
     const { core, lastRun, startedMs } = this.#options;
     const shutdown = this.#shutdowns.get(nodeId);
-    const isStopping = workload.reason === SHUTTING_DOWN;
+    const isStopping = hasReason(workload, "node-shutting-down");
     if (isLive && shutdown === undefined && !isStopping) return undefined;
     const { life, incarnation, lastAliveMs } = core.reads.presence(nodeId);
     if (shutdown !== undefined && shutdown.incarnation !== incarnation) this.#shutdowns.delete(nodeId);

@@ -21,6 +21,7 @@ import type { ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupWith } from "../../spec/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
+import { ResticError } from "../../storage/backups/restic.ts";
 import { deadlineOf, LateWork } from "./late_work.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
@@ -133,17 +134,17 @@ export class Uploader implements AsyncDisposable {
         const isWanted = stagedFor === label || pendingVolumes.includes(name) || late.has(name);
         if (!isWanted || !held.some(({ id }) => id === saved.id)) this.#staged.delete(name);
       }
-      const problems = await this.#snapshotRest(held, { ...session, late });
+      const errors = await this.#snapshotRest(held, { ...session, late });
       const staged = Array.from(this.#staged.values(), ({ saved }) => saved);
       await this.#copy(staged.filter(({ name }) => !late.has(name)), { ...session, held, late });
       // The repository may be damaged, or have filled the disk with data that no snapshot has.
-      if (problems.some((problem) => problem.startsWith('Cannot run "restic'))) await this.#discard();
+      if (errors.some((error) => error instanceof ResticError)) await this.#discard();
       const lateVolumes = this.#withShared([...late], held).map(({ name }) => name);
       const volumes = staged.filter(({ name }) => !lateVolumes.includes(name));
       return {
         volumes,
         workloads,
-        problems: [...this.#lateProblems(late, opened), ...problems],
+        problems: [...this.#lateProblems(late, opened), ...errors.map(reasonOf)],
         lateVolumes,
       };
     });
@@ -245,8 +246,8 @@ export class Uploader implements AsyncDisposable {
   async #snapshotRest(
     held: readonly NodeVolume[],
     { late, ...session }: Session & { late: Set<string> },
-  ): Promise<string[]> {
-    const problems: string[] = [];
+  ): Promise<unknown[]> {
+    const errors: unknown[] = [];
     const tried = new Set(this.#staged.keys());
     for (const { name } of held) {
       if (tried.has(name)) continue;
@@ -261,10 +262,10 @@ export class Uploader implements AsyncDisposable {
         }
       } catch (error) {
         session.repository.signal.throwIfAborted();
-        problems.push(reasonOf(error));
+        errors.push(error);
       }
     }
-    return problems;
+    return errors;
   }
 
   /** Takes snapshots of volumes at one moment. */

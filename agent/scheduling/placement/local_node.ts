@@ -229,7 +229,9 @@ export class LocalNode {
     if (siblings !== undefined && siblings.ids.filter((other) => here.has(other)).length > siblings.max) {
       throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
     }
-    if (here.size > (maxWorkloads ?? Infinity)) throw new RuntimeError("conflict", MORE_WORKLOADS);
+    if (here.size > (maxWorkloads ?? Infinity)) {
+      throw new RuntimeError("conflict", MORE_WORKLOADS, { tag: "offer-outdated" });
+    }
   }
 
   /** Returns the images of the workloads that run here or are being started, by workload id. */

@@ -10,6 +10,7 @@ import { allocatedBytes } from "../../spec/resources.ts";
 import { hasData } from "../../spec/folders.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
+import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import type { JudgedRequest } from "./cluster_policies.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
@@ -17,7 +18,7 @@ import { askForOffers, CALL_WAIT_MS } from "./offers.ts";
 import { SharedOffers } from "./shared_offers.ts";
 import type { Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
-import { type KnownCounts, MORE_WORKLOADS } from "./workload_counts.ts";
+import type { KnownCounts } from "./workload_counts.ts";
 
 /** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
@@ -178,7 +179,7 @@ export class Round {
   wasCrowded(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
-    if (maxWorkloads !== undefined && error.message.includes(MORE_WORKLOADS)) {
+    if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
       // Those choices have counted this workload there, so placing it anew would count it twice.
       const others = this.#counts!.least.get(nodeId)! - 1;
       if (this.#timesCrowded++ === 0 && others > maxWorkloads) {

@@ -19,6 +19,7 @@ import {
   syncDirectory,
   writeAtomically,
 } from "../../../runtime/lib/files.ts";
+import { hasTag, type Tagged } from "../../../runtime/lib/error_tags.ts";
 import { readSpare, reconcile, writeSpare } from "./integrity/spares.ts";
 import { readBack, type ReadBackOptions } from "./integrity/stored_files.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
@@ -240,8 +241,12 @@ export class RepositoryStore {
     file: FileName & { size: number },
     { content, signal }: { content: AsyncIterable<Uint8Array>; signal?: AbortSignal },
   ): Promise<void> {
-    const refuse = (code: "invalid" | "exhausted", reason: string) =>
-      new RuntimeError(code, `Cannot store "${file.type}/${file.name}" in "${repository}": ${reason}`);
+    const refuse = (code: "invalid" | "exhausted", reason: string, options?: Tagged) =>
+      new RuntimeError(
+        code,
+        `Cannot store "${file.type}/${file.name}" in "${repository}": ${reason}`,
+        options,
+      );
     if (file.size > MAX_REPOSITORY_FILE_BYTES) {
       throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
     }
@@ -249,7 +254,7 @@ export class RepositoryStore {
     await this.#reclaim?.("data", file.size);
     const { bavail, blocks, bsize } = await statfs(dirname(draft));
     if (bavail * bsize - file.size < blocks * bsize * this.#reserve) {
-      throw refuse("exhausted", DISK_FULL);
+      throw refuse("exhausted", DISK_FULL, { tag: "backup-disk-full" });
     }
     const path = this.#filePath(repository, file);
     try {
@@ -324,7 +329,7 @@ export async function mirrorRepository(
 
 /** Reports whether a write to this or another node's repositories failed for lack of disk space, and not because of another limit. */
 export function isDiskFull(error: unknown): boolean {
-  return error instanceof RuntimeError && error.code === "exhausted" && error.message.endsWith(DISK_FULL);
+  return error instanceof RuntimeError && error.code === "exhausted" && hasTag(error, "backup-disk-full");
 }
 
 function hasSpare({ type }: FileName): boolean {

@@ -1,4 +1,3 @@
-import { isForOtherPlatform } from "../../../runtime/image/mod.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -8,6 +7,7 @@ import { failoverOf } from "../../spec/failover.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isSingleImage } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { keepersOf, type SpareImagesOptions } from "./spare_images.ts";
@@ -83,7 +83,7 @@ async function download(
   } catch (error) {
     signal.throwIfAborted();
     // Such a node only keeps the data, and `check` says if no other one could take over.
-    if (isForOtherPlatform(error)) return undefined;
+    if (hasTag(error, "other-platform")) return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
     return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to pull it: ${
       reasonOf(error)

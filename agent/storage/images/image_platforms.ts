@@ -1,8 +1,8 @@
-import { isForOtherPlatform } from "../../../runtime/image/mod.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
+import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import type { Images } from "./images.ts";
 
 /** Time for which a lookup holds up admissions, and its timeout; milliseconds. */
@@ -62,8 +62,8 @@ export class ImagePlatforms {
       result.refusal = undefined;
     } catch (error) {
       // A loaded index can list a variant that nobody has. But an image without a digest may be yet to be built.
-      result.refusal = digest !== undefined || isForOtherPlatform(error) ? reasonOf(error) : undefined;
-      isFinal &&= isForOtherPlatform(error);
+      result.refusal = digest !== undefined || hasTag(error, "other-platform") ? reasonOf(error) : undefined;
+      isFinal &&= hasTag(error, "other-platform");
     }
     if (!isFinal) result.untilMs = performance.now() + RESULT_MS;
   }

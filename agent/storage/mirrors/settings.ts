@@ -103,10 +103,13 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.checkRoom`. */
   async checkRoom({ copies, neededBytes }: { copies: number; neededBytes: number }): Promise<void> {
-    const reason = await this.#placementProblem({ count: Math.min(copies, MAX_COPIES) - 1, neededBytes });
-    if (reason !== undefined) {
-      throw new RuntimeError("precondition", `Cannot keep ${copies} copies of the volumes: ${reason}`);
-    }
+    const count = Math.min(copies, MAX_COPIES) - 1;
+    const reason = await this.#placementProblem({ count, neededBytes });
+    if (reason === undefined) return;
+    const wouldFitIfEmpty = await this.#placementProblem({ count, neededBytes: 0 }) === undefined;
+    throw new RuntimeError("precondition", `Cannot keep ${copies} copies of the volumes: ${reason}`, {
+      tag: wouldFitIfEmpty ? "volume-disk-full" : undefined,
+    });
   }
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */

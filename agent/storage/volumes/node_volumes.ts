@@ -552,6 +552,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     throw new RuntimeError(
       "exhausted",
       `Cannot ${action}: ${needed} MiB are needed, ${free} MiB are free`,
+      { tag: "volume-disk-full" },
     );
   }
 

@@ -11,7 +11,6 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { SleepGate } from "../../../runtime/network/sleep/mod.ts";
-import { CANNOT_WAKE } from "../../cluster/state/core/workload_change.ts";
 import { DEFAULT_LIMITS, type WorkloadActivity } from "../../proxy/mod.ts";
 import type { OpenedSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -20,6 +19,7 @@ import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
 import { checkSharing } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
+import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
 import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
 
@@ -511,9 +511,9 @@ export class Sleeper implements WorkloadSleeper {
 
   async #refuse(workload: Workload, reason: string): Promise<void> {
     const { id } = workload;
-    const text = `${CANNOT_WAKE}: ${reason.replace(/^Cannot admit the workload: /, "")}`;
+    const text = `${STATE_REASONS["cannot-wake"]}: ${reason.replace(/^Cannot admit the workload: /, "")}`;
     if (workload.reason !== text) {
-      workload.enter("sleeping", text);
+      workload.enter("sleeping", text, "cannot-wake");
       this.#context.emit("wake-failed", id, text);
       this.#awaitRoom(workload);
     }

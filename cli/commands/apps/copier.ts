@@ -11,6 +11,7 @@ import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import { formatBytes, formatLines, printable } from "../../output/mod.ts";
 import { importVolume } from "../volumes/volume.ts";
+import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import type { CopiedFolder, Deployment } from "./deployment.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { copiesOf, protectionOf } from "./protection.ts";
@@ -68,7 +69,7 @@ export async function requireRoom(
     await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
       const { message } = apiError(action, api, error);
       const largest = largestFirst(all).find(({ label, path }) => label === path);
-      const advice = largest && / (is|are) free/.test(message)
+      const advice = largest && hasTag(error, "volume-disk-full")
         ? `; free some space, or leave out ${printable(largest.path)} or a folder in it with --exclude-folder`
         : "";
       throw interrupt.error(action, () => new CommandError(message + advice));

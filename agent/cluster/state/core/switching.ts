@@ -1,9 +1,9 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { BACKOFF_FIRST_MS } from "../../../spec/restart_policy.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { type Instance, type InstanceIndex, isRoutable } from "./instances.ts";
 import { MAX_SWITCH_MS } from "./limits.ts";
 import type { Serving } from "./service_plan.ts";
-import { STOPPED_ON_REQUEST } from "./workload_change.ts";
 
 /** Time after its start in which an agent learns of the switches that began before it, milliseconds. */
 export const CATCH_UP_MS = 30_000;
@@ -198,8 +198,9 @@ export class Switching {
 }
 
 /** Reports whether an instance that does not serve is starting, or is interrupted without being stopped or crashing again and again. */
-function isAboutToServe({ status, health, reason, restartAtMs, changedAtMs }: WorkloadState): boolean {
+function isAboutToServe(state: WorkloadState): boolean {
+  const { status, health, restartAtMs, changedAtMs } = state;
   if (status !== "backing-off") return status === "starting" || health === "starting";
   // Both times are from the clock of its node.
-  return reason !== STOPPED_ON_REQUEST && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
+  return !hasReason(state, "stopped-on-request") && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
 }

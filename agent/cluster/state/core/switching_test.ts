@@ -11,7 +11,6 @@ import { MAX_SWITCH_MS } from "./limits.ts";
 import type { ServingRevision } from "./service_plan.ts";
 import { CATCH_UP_MS } from "./switching.ts";
 import { Bench, local, servingRevision, spawnRequest, workload } from "./testing.ts";
-import { STOPPED_ON_REQUEST } from "./workload_change.ts";
 
 const SINGLE = spawnRequest({
   networks: ["shop"],
@@ -106,7 +105,8 @@ Deno.test("clients wait for a restart, but not for a workload that keeps crashin
 
 Deno.test("nobody waits for a service that is stopped, ended or new", () => {
   const ends = [
-    { status: "backing-off", reason: STOPPED_ON_REQUEST },
+    { status: "backing-off", reason: "stopped on request" }, // as 0.4.0 says it
+    { status: "backing-off", reason: "in other words", reasonCode: "stopped-on-request" },
     ...["stopped", "completed", "failed"].map((status) => ({ status })),
   ];
   for (const end of ends) {

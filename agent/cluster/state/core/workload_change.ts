@@ -1,9 +1,5 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-
-/** Prefix of a sleeping workload's `reason` after a failed attempt to wake it. */
-export const CANNOT_WAKE = "it cannot wake";
-/** The `reason` of a workload that an operator has stopped, also while its process is still ending. */
-export const STOPPED_ON_REQUEST = "stopped on request";
+import { hasReason } from "../../../spec/state_reasons.ts";
 
 /** A workload event, derived from two successive states of the workload's node. `hypercore.v1.WorkloadEvent` lists the types. */
 export interface WorkloadChange {
@@ -82,6 +78,6 @@ function startDetail(before: WorkloadState, after: WorkloadState): string {
 }
 
 /** Reports whether a workload sleeps, and its node has had no room to wake it since a request came. */
-export function failsToWake({ status, reason }: Pick<WorkloadState, "status" | "reason">): boolean {
-  return status === "sleeping" && reason.startsWith(CANNOT_WAKE);
+export function failsToWake(state: Pick<WorkloadState, "status" | "reason">): boolean {
+  return state.status === "sleeping" && hasReason(state, "cannot-wake");
 }

@@ -1,4 +1,5 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { type Absence, type ObservedReplica, withoutSecrets } from "./observation.ts";
 
 /** Something that is wrong with a replica now, or has gone wrong since it was last observed. */
@@ -74,18 +75,20 @@ export function examine(
   };
 }
 
-function hasCrashed({ status, reason, exitReason }: WorkloadState): boolean {
+function hasCrashed(state: WorkloadState): boolean {
+  const { status, exitReason } = state;
   if (exitReason === "unhealthy") return false;
-  return status === "failed" || status === "backing-off" && reason.startsWith("ended: ");
+  return status === "failed" || status === "backing-off" && hasReason(state, "exited");
 }
 
 /** A check that has never passed since the deploy keeps no requests away, and `apps` reports it anyway. */
-function isUnhealthy({ status, health, reason, exitReason, sourceRequest }: WorkloadState): boolean {
+function isUnhealthy(state: WorkloadState): boolean {
+  const { status, health, exitReason, sourceRequest } = state;
   if (sourceRequest?.replica?.healthIsOptional) return false;
   if (status === "failed") return exitReason === "unhealthy";
   return status === "running"
     ? health === "unhealthy"
-    : status === "backing-off" && reason === "ended: unhealthy";
+    : status === "backing-off" && hasReason(state, "exited") && exitReason === "unhealthy";
 }
 
 function crashReason({ exitReason, exitCode, reason }: WorkloadState): string {

@@ -1,6 +1,7 @@
 import { type StoredIncident, Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import {
   isAboutNode,
   type ObservedReplica,
@@ -49,7 +50,7 @@ export function progressOf(
   const { state, absence } = instance;
   if (state.status === "failed") return result("gave-up");
   if (absence === undefined) {
-    const isBlocked = state.status === "backing-off" && !state.reason.startsWith("ended: ");
+    const isBlocked = state.status === "backing-off" && !hasReason(state, "exited");
     if (isBlocked) return result("blocked", withoutSecrets(state.reason));
     const isKept = incident.kind === "unhealthy" && state.sourceRequest?.health?.onFailure !== "restart";
     return result(isKept ? "restart-no" : "pending");

@@ -2,6 +2,7 @@ import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { endOf } from "./readiness.ts";
 
 /** Statuses of a service that does not run as it should, the worst first. */
@@ -148,7 +149,7 @@ export function absenceOf(instance: ListedInstance | undefined): string {
   const { status, health, healthReason, reason } = instance.workload;
   if (failsToWake(instance.workload)) return reason;
   // What keeps it from starting matters more than how its last run has ended.
-  if (status === "backing-off" && reason !== "" && !reason.startsWith("ended: ")) return reason;
+  if (status === "backing-off" && reason !== "" && !hasReason(instance.workload, "exited")) return reason;
   if (status === "failed" || status === "backing-off") return endOf(instance.workload);
   if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;
   return health === "unhealthy"
