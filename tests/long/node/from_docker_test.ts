@@ -137,7 +137,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
 
   await t.step("neither a repetition nor a deployment returns to the outdated volumes", async () => {
     await inDocker("echo newer | tee /data/new /queue/new >/uploads/new");
-    assert.match((await shop.hypercore(BACK)).err, /run "docker stop .*shop-db-1/);
+    assert.match((await shop.hypercore(BACK)).err, /it has been migrated back already/);
     await shop.compose("stop");
     await succeeds(...BACK);
     const { err } = await shop.hypercore(["up", "--yes", "--no-from-docker"]);
