@@ -47,6 +47,7 @@ import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { canBeReplaced } from "../../spec/home/replaced_mounts.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
+import { type AllAnswers, allAnswers } from "./core/answers.ts";
 import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
 import { type DomainAddresses, entryFindings } from "./core/entry_findings.ts";
@@ -125,6 +126,11 @@ export interface Look {
   findings: Finding[];
 }
 
+/** The answers to the three questions, and the findings behind them. */
+export interface Report extends AllAnswers {
+  findings: Finding[];
+}
+
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
 export class ClusterCheck {
   readonly #options: ClusterCheckOptions;
@@ -134,7 +140,7 @@ export class ClusterCheck {
   }
 
   /** Returns all findings, the most severe first. With `triesContainers`, each node starts a trial container. */
-  async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Finding[]> {
+  async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Report> {
     const { snapshots } = this.#options;
     const { snapshot, applications, down } = this.#state();
     const live = liveNodes(snapshot);
@@ -153,7 +159,11 @@ export class ClusterCheck {
       ...omissions,
       ...sampling,
     ].sort(compareFindings);
-    return withOutage(withCauses(findings, { snapshot, applications }), await this.#outage(snapshot, signal));
+    const outage = await this.#outage(snapshot, signal);
+    return {
+      findings: withOutage(withCauses(findings, { snapshot, applications }), outage),
+      ...allAnswers({ snapshot, applications, outage }),
+    };
   }
 
   /** Returns the findings that need no call to another node. The forecasts among them are not valid. */
@@ -198,7 +208,7 @@ export class ClusterCheck {
    * Returns the finding of an application, or of the workload with this name, and then those of the firewalls that surely are in its way.
    * Asks few nodes, and sends no probes. Throws `not-found`.
    */
-  async of(name: string, signal: AbortSignal): Promise<Finding[]> {
+  async of(name: string, signal: AbortSignal): Promise<Report> {
     const { snapshots, apps, appStates, core } = this.#options;
     const snapshot = snapshots.take();
     const workloads = snapshot.workloads.filter((each) =>
@@ -247,7 +257,7 @@ export class ClusterCheck {
     const firewalls = sample.flatMap((node) =>
       firewallFindings(node, (block) => block.certainty === "all" || isForVisitors(block))
     );
-    return [
+    const findings = [
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...degradedFindings(applications),
       ...omissions,
@@ -258,6 +268,12 @@ export class ClusterCheck {
       ...visitorFindings({ ...snapshot, workloads }),
       ...firewalls.sort(compareFindings),
     ];
+    const subjects = new Set([name, ...workloads.map((each) => ownerOf(each).subject)]);
+    const outage = await this.#outage(snapshot, signal);
+    return {
+      findings,
+      ...allAnswers({ snapshot, applications, outage }, ({ subject }) => subjects.has(subject)),
+    };
   }
 
   /** Returns what happens next to the workloads of the nodes that are unreachable now. Asks other nodes only if there are such workloads. */

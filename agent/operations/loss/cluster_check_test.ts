@@ -44,14 +44,14 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     network: { client: fakeClients(LossPeerService, (nodeId) => ({ probe: probe(nodeId) })) },
   }));
   const { signal } = new AbortController();
-  const findings = await check.all(signal);
+  const { findings } = await check.all(signal);
   assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_001, true]);
   assert.match(findings.find(({ topic }) => topic === "network")!.text, /of 32 of 1000 nodes/);
   assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, MAX_SAMPLED_NODES]);
   assert.match(findings.find(({ topic }) => topic === "policy")!.text, /policies of 1000 workloads were not/);
   assert.deepEqual([count.probes, count.ports, count.evaluations], [1_000, 4_000, MAX_JUDGED / 1_000]);
   assert(count.looks < 50_000, `${count.looks}`);
-  assert.deepEqual((await check.of("solo9999", signal)).map(({ outcome }) => outcome), ["returns"]);
+  assert.deepEqual((await check.of("solo9999", signal)).findings.map(({ outcome }) => outcome), ["returns"]);
   assert.equal(count.probes, 1_000, "one application needs no answer of all nodes");
   assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, 2 * MAX_SAMPLED_NODES]);
 });

@@ -18,9 +18,8 @@ import { callerOf } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { clientName, scopeOf } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
-import type { ClusterCheck } from "./cluster_check.ts";
+import type { ClusterCheck, Report } from "./cluster_check.ts";
 import { isGone, type LossPlan } from "./core/loss_plan.ts";
-import type { Finding } from "./core/finding.ts";
 import { downNodes } from "./core/outage.ts";
 import type { FindingList } from "./list/finding_list.ts";
 import type { Interest } from "./list/own_findings.ts";
@@ -41,15 +40,15 @@ export function lossService(
 ): ServiceImpl<typeof LossService> {
   return {
     async check({ application, triesContainers }, { signal }) {
-      const findings =
+      const report =
         await (application === "" ? check.all(signal, { triesContainers }) : check.of(application, signal));
-      return responseOf(findings);
+      return responseOf(report);
     },
     async listFindings({ application }, context) {
       const interest = interestOf(application, { scope: scopeOf(context), core });
       return responseOf(await list.present(interest, context.signal));
     },
-    listForecasts: async (_request, { signal }) => responseOf(await list.forecasts(signal)),
+    listForecasts: async (_request, { signal }) => responseOf({ findings: await list.forecasts(signal) }),
     getOutage: () => ({ nodes: downNodes(snapshots.take()) }),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
@@ -80,8 +79,11 @@ export function withoutRules(response: CheckResponse): CheckResponse {
   return { ...response, findings };
 }
 
-function responseOf(findings: readonly Finding[]) {
-  return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
+function responseOf({ findings, ...answers }: Partial<Report> & Pick<Report, "findings">) {
+  return {
+    ...answers,
+    findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })),
+  };
 }
 
 /** Returns undefined for the whole cluster. */

@@ -1,7 +1,8 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
-import type { ClusterCheck, Look } from "../cluster_check.ts";
+import type { ClusterCheck, Look, Report } from "../cluster_check.ts";
+import { allAnswers } from "../core/answers.ts";
 import { withCauses } from "../core/causes.ts";
 import { type Finding, type Identity, identityOf, isWrongNow } from "../core/finding.ts";
 import { compareFindings } from "../core/findings.ts";
@@ -49,13 +50,16 @@ export class FindingList implements AsyncDisposable {
   }
 
   /** Returns what is wrong now, and what happens next in an outage: in the whole cluster, or as far as it is of `interest`. */
-  async present(interest: Interest | undefined, signal: AbortSignal): Promise<Finding[]> {
+  async present(interest: Interest | undefined, signal: AbortSignal): Promise<Report> {
     if (interest === undefined) this.#probeIfDue();
-    const { findings, snapshot } = this.#look();
+    const { findings, snapshot, applications } = this.#look();
     const outage = await this.#options.check.outage(snapshot, signal);
-    return interest === undefined
-      ? withOutage(findings, outage)
-      : ownFindings(findings, { outage, interest });
+    return {
+      findings: interest === undefined
+        ? withOutage(findings, outage)
+        : ownFindings(findings, { outage, interest }),
+      ...allAnswers({ snapshot, applications, outage }, interest?.covers),
+    };
   }
 
   /** Returns the forecasts that are not `ok`. */

@@ -153,7 +153,7 @@ Deno.test("each problem of a volume has its own identity, and a remedy", () => {
 Deno.test("check and the list count each service of a dead node, and say what is next", async () => {
   const { list, check, shop } = outage();
   shop.problem = "no such image";
-  const findings = await list.present(undefined, signal);
+  const { findings } = await list.present(undefined, signal);
   assert.deepEqual(linesOf(findings).slice(1), [
     "- shop: api is starting on another node",
     "n1: it is down: 1 service is waiting, 1 service is switching, 1 service keeps serving; it has the volumes blog_pg",
@@ -161,14 +161,14 @@ Deno.test("check and the list count each service of a dead node, and say what is
     "shop: its last update failed: no such image",
   ]);
   assert.match(findings[2].remedy, /need you.*hypercore node lost n1/);
-  assert.deepEqual((await check.all(signal)).filter(({ isForecast }) => !isForecast), findings);
+  assert.deepEqual((await check.all(signal)).findings.filter(({ isForecast }) => !isForecast), findings);
 });
 
 Deno.test("a node is not called down by a minority, or if its agent was stopped", async () => {
   const { scene, list } = site();
   scene.set(["n1"], { life: "unreachable" });
   scene.set(["n2"], { life: "left" });
-  assert.deepEqual(linesOf(await list.present(undefined, signal)).slice(1), [
+  assert.deepEqual(linesOf((await list.present(undefined, signal)).findings).slice(1), [
     "n1: it cannot be reached from this node: no service waits for it",
     "n2: its agent is stopped: no service waits for it",
   ]);
@@ -179,7 +179,9 @@ Deno.test("a scope learns nothing of other workloads, or of the machines", async
   scene.set(["n2"], { probe: { diskFreeBytes: 1n } });
   await check.probe(signal);
   const seenBy = (name: string, hasAllNodes: boolean) =>
-    list.present({ covers: ({ subject }) => subject === name, hasAllNodes }, signal);
+    list.present({ covers: ({ subject }) => subject === name, hasAllNodes }, signal).then(({ findings }) =>
+      findings
+    );
   const own = await seenBy("shop", true);
   assert.equal(linesOf(own)[1], "n1: it is down: 1 service is switching, 1 service keeps serving");
   assert.doesNotMatch(JSON.stringify(own), /blog|disk|need you/);

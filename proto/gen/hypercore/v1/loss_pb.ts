@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3QiOAoNQ2hlY2tSZXNwb25zZRInCghmaW5kaW5ncxgBIAMoCzIVLmh5cGVyY29yZS52MS5GaW5kaW5nIvgBCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAEiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCIvCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJfCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCRIXCg90cmllc19jb250YWluZXIYFCABKAgiqggKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhMKC2ZyZWVfaW5vZGVzGFogASgBEhQKDHRvdGFsX2lub2RlcxhbIAEoARJACg1kZWxldGVkX3NwYWNlGFwgAygLMikuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZS5EZWxldGVkU3BhY2VFbnRyeRIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIuCgx0dW5uZWxfcGF0aHMYCiADKAsyGC5oeXBlcmNvcmUudjEuVHVubmVsUGF0aBIWCg50dW5uZWxfZmFpbHVyZRgLIAEoCRIVCg1wb3J0X2ZhaWx1cmVzGAwgAygJEhcKD2lwdjRfb25seV9wb3J0cxgOIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBITCgtjb3B5X2RlZmVjdBgfIAEoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlEhUKDXRyaWFsX2ZhaWx1cmUYPCABKAkSEgoKb2xkX3Jlc3RpYxg9IAEoCRIcCg9mcmVlX21lbW9yeV9taWIYRiABKA1IAIgBARJDCg91c2VkX21lbW9yeV9taWIYRyADKAsyKi5oeXBlcmNvcmUudjEuTm9kZVByb2JlLlVzZWRNZW1vcnlNaWJFbnRyeRI0Cg9yZXBsYWNlZF9tb3VudHMYUCADKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRNb3VudBpPChFEZWxldGVkU3BhY2VFbnRyeRILCgNrZXkYASABKAkSKQoFdmFsdWUYAiABKAsyGi5oeXBlcmNvcmUudjEuRGVsZXRlZFNwYWNlOgI4ARo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIlAKDVdvcmtsb2FkTW91bnQSEwoLd29ya2xvYWRfaWQYASABKAkSKgoFbW91bnQYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVwbGFjZWRNb3VudCI5CgxEZWxldGVkU3BhY2USFQoNZGVsZXRlZF9ieXRlcxgBIAEoARISCgpkYXRhX2J5dGVzGAIgASgBIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMsIDCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJOCgxMaXN0RmluZGluZ3MSIS5oeXBlcmNvcmUudjEuTGlzdEZpbmRpbmdzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlElAKDUxpc3RGb3JlY2FzdHMSIi5oeXBlcmNvcmUudjEuTGlzdEZvcmVjYXN0c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCglHZXRPdXRhZ2USHi5oeXBlcmNvcmUudjEuR2V0T3V0YWdlUmVxdWVzdBoULmh5cGVyY29yZS52MS5PdXRhZ2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3Qi8QEKDUNoZWNrUmVzcG9uc2USJwoIZmluZGluZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuRmluZGluZxImCgdhbnN3ZXJzGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnMSQwoMYXBwbGljYXRpb25zGAMgAygLMi0uaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2UuQXBwbGljYXRpb25zRW50cnkaSgoRQXBwbGljYXRpb25zRW50cnkSCwoDa2V5GAEgASgJEiQKBXZhbHVlGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnM6AjgBIpABCgdBbnN3ZXJzEiUKB3J1bm5pbmcYASABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiIKBGRhdGEYAiABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiQKBmJhY2t1cBgDIAEoCzIULmh5cGVyY29yZS52MS5BbnN3ZXISFAoMYmFja3VwX2F0X21zGAQgASgBIiUKBkFuc3dlchINCgVzdGF0ZRgBIAEoCRIMCgR0ZXh0GAIgASgJIvgBCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAEiLgoORmluZGluZ1N1bW1hcnkSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiEgoQR2V0T3V0YWdlUmVxdWVzdCIvCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUiOAoIRG93bk5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRISCgppc19zdG9wcGVkGAMgASgIIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJfCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCRIXCg90cmllc19jb250YWluZXIYFCABKAgiqggKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhMKC2ZyZWVfaW5vZGVzGFogASgBEhQKDHRvdGFsX2lub2RlcxhbIAEoARJACg1kZWxldGVkX3NwYWNlGFwgAygLMikuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZS5EZWxldGVkU3BhY2VFbnRyeRIZChFuZWVkc19ub19tYWpvcml0eRgFIAEoCBISCgpoYXNfcmVzdGljGAYgASgIEg8KB3JlZnVzYWwYByABKAkSFQoNaW1hZ2VfZGlnZXN0cxgIIAMoCRIuCgxjbG9zZWRfcG9ydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIuCgx0dW5uZWxfcGF0aHMYCiADKAsyGC5oeXBlcmNvcmUudjEuVHVubmVsUGF0aBIWCg50dW5uZWxfZmFpbHVyZRgLIAEoCRIVCg1wb3J0X2ZhaWx1cmVzGAwgAygJEhcKD2lwdjRfb25seV9wb3J0cxgOIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBITCgtjb3B5X2RlZmVjdBgfIAEoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlEhUKDXRyaWFsX2ZhaWx1cmUYPCABKAkSEgoKb2xkX3Jlc3RpYxg9IAEoCRIcCg9mcmVlX21lbW9yeV9taWIYRiABKA1IAIgBARJDCg91c2VkX21lbW9yeV9taWIYRyADKAsyKi5oeXBlcmNvcmUudjEuTm9kZVByb2JlLlVzZWRNZW1vcnlNaWJFbnRyeRI0Cg9yZXBsYWNlZF9tb3VudHMYUCADKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRNb3VudBpPChFEZWxldGVkU3BhY2VFbnRyeRILCgNrZXkYASABKAkSKQoFdmFsdWUYAiABKAsyGi5oeXBlcmNvcmUudjEuRGVsZXRlZFNwYWNlOgI4ARo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIlAKDVdvcmtsb2FkTW91bnQSEwoLd29ya2xvYWRfaWQYASABKAkSKgoFbW91bnQYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVwbGFjZWRNb3VudCI5CgxEZWxldGVkU3BhY2USFQoNZGVsZXRlZF9ieXRlcxgBIAEoARISCgpkYXRhX2J5dGVzGAIgASgBIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMsIDCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJOCgxMaXN0RmluZGluZ3MSIS5oeXBlcmNvcmUudjEuTGlzdEZpbmRpbmdzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlElAKDUxpc3RGb3JlY2FzdHMSIi5oeXBlcmNvcmUudjEuTGlzdEZvcmVjYXN0c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCglHZXRPdXRhZ2USHi5oeXBlcmNvcmUudjEuR2V0T3V0YWdlUmVxdWVzdBoULmh5cGVyY29yZS52MS5PdXRhZ2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -84,6 +84,20 @@ export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
    * @generated from field: repeated hypercore.v1.Finding findings = 1;
    */
   findings: Finding[];
+
+  /**
+   * For all that the request asks about and the token may see. Absent from ListForecasts, and from version 0.4.0.
+   *
+   * @generated from field: hypercore.v1.Answers answers = 2;
+   */
+  answers?: Answers | undefined;
+
+  /**
+   * The same for each of these applications, by name.
+   *
+   * @generated from field: map<string, hypercore.v1.Answers> applications = 3;
+   */
+  applications: { [key: string]: Answers };
 };
 
 /**
@@ -92,6 +106,74 @@ export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
  */
 export const CheckResponseSchema: GenMessage<CheckResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 3);
+
+/**
+ * The answers to the three questions with which every report begins.
+ *
+ * @generated from message hypercore.v1.Answers
+ */
+export type Answers = Message<"hypercore.v1.Answers"> & {
+  /**
+   * Is everything running? The state is "running", "down", "starting" (also by a failover), "stopped" (on purpose), "unknown", or
+   * "none" if nothing is deployed.
+   *
+   * @generated from field: hypercore.v1.Answer running = 1;
+   */
+  running?: Answer | undefined;
+
+  /**
+   * Was data lost? The state is "intact", "lost", "restored" (the replaced data is set aside) or "unknown".
+   *
+   * @generated from field: hypercore.v1.Answer data = 2;
+   */
+  data?: Answer | undefined;
+
+  /**
+   * How old is the last backup? The state is "current", "failing" (or late), "pending" (no backup yet), "partial" (off for some
+   * data), "off", "unknown", or "none" if there is no data.
+   *
+   * @generated from field: hypercore.v1.Answer backup = 3;
+   */
+  backup?: Answer | undefined;
+
+  /**
+   * The earliest among the times of each volume's last backup, milliseconds since the epoch; zero if no backup is known.
+   *
+   * @generated from field: double backup_at_ms = 4;
+   */
+  backupAtMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.Answers.
+ * Use `create(AnswersSchema)` to create a new message.
+ */
+export const AnswersSchema: GenMessage<Answers> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 4);
+
+/**
+ * @generated from message hypercore.v1.Answer
+ */
+export type Answer = Message<"hypercore.v1.Answer"> & {
+  /**
+   * @generated from field: string state = 1;
+   */
+  state: string;
+
+  /**
+   * One or more complete sentences.
+   *
+   * @generated from field: string text = 2;
+   */
+  text: string;
+};
+
+/**
+ * Describes the message hypercore.v1.Answer.
+ * Use `create(AnswerSchema)` to create a new message.
+ */
+export const AnswerSchema: GenMessage<Answer> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 5);
 
 /**
  * @generated from message hypercore.v1.Finding
@@ -189,7 +271,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
  * Use `create(FindingSchema)` to create a new message.
  */
 export const FindingSchema: GenMessage<Finding> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 4);
+  messageDesc(file_hypercore_v1_loss, 6);
 
 /**
  * A text and remedy without the details of one subject. The text begins with "it" or "if".
@@ -213,7 +295,7 @@ export type FindingSummary = Message<"hypercore.v1.FindingSummary"> & {
  * Use `create(FindingSummarySchema)` to create a new message.
  */
 export const FindingSummarySchema: GenMessage<FindingSummary> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 5);
+  messageDesc(file_hypercore_v1_loss, 7);
 
 /**
  * @generated from message hypercore.v1.GetOutageRequest
@@ -226,7 +308,7 @@ export type GetOutageRequest = Message<"hypercore.v1.GetOutageRequest"> & {
  * Use `create(GetOutageRequestSchema)` to create a new message.
  */
 export const GetOutageRequestSchema: GenMessage<GetOutageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 6);
+  messageDesc(file_hypercore_v1_loss, 8);
 
 /**
  * Empty while all members are live.
@@ -245,7 +327,7 @@ export type Outage = Message<"hypercore.v1.Outage"> & {
  * Use `create(OutageSchema)` to create a new message.
  */
 export const OutageSchema: GenMessage<Outage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 7);
+  messageDesc(file_hypercore_v1_loss, 9);
 
 /**
  * @generated from message hypercore.v1.DownNode
@@ -274,7 +356,7 @@ export type DownNode = Message<"hypercore.v1.DownNode"> & {
  * Use `create(DownNodeSchema)` to create a new message.
  */
 export const DownNodeSchema: GenMessage<DownNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 8);
+  messageDesc(file_hypercore_v1_loss, 10);
 
 /**
  * @generated from message hypercore.v1.PlanLossRequest
@@ -293,7 +375,7 @@ export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
  * Use `create(PlanLossRequestSchema)` to create a new message.
  */
 export const PlanLossRequestSchema: GenMessage<PlanLossRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 9);
+  messageDesc(file_hypercore_v1_loss, 11);
 
 /**
  * @generated from message hypercore.v1.LossPlan
@@ -341,7 +423,7 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
  * Use `create(LossPlanSchema)` to create a new message.
  */
 export const LossPlanSchema: GenMessage<LossPlan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 10);
+  messageDesc(file_hypercore_v1_loss, 12);
 
 /**
  * @generated from message hypercore.v1.LostNode
@@ -363,7 +445,7 @@ export type LostNode = Message<"hypercore.v1.LostNode"> & {
  * Use `create(LostNodeSchema)` to create a new message.
  */
 export const LostNodeSchema: GenMessage<LostNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 11);
+  messageDesc(file_hypercore_v1_loss, 13);
 
 /**
  * @generated from message hypercore.v1.LostVolume
@@ -413,7 +495,7 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
  * Use `create(LostVolumeSchema)` to create a new message.
  */
 export const LostVolumeSchema: GenMessage<LostVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 12);
+  messageDesc(file_hypercore_v1_loss, 14);
 
 /**
  * @generated from message hypercore.v1.LostWorkload
@@ -446,7 +528,7 @@ export type LostWorkload = Message<"hypercore.v1.LostWorkload"> & {
  * Use `create(LostWorkloadSchema)` to create a new message.
  */
 export const LostWorkloadSchema: GenMessage<LostWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 13);
+  messageDesc(file_hypercore_v1_loss, 15);
 
 /**
  * @generated from message hypercore.v1.DeclareLostRequest
@@ -472,7 +554,7 @@ export type DeclareLostRequest = Message<"hypercore.v1.DeclareLostRequest"> & {
  * Use `create(DeclareLostRequestSchema)` to create a new message.
  */
 export const DeclareLostRequestSchema: GenMessage<DeclareLostRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 14);
+  messageDesc(file_hypercore_v1_loss, 16);
 
 /**
  * @generated from message hypercore.v1.LossStep
@@ -496,7 +578,7 @@ export type LossStep = Message<"hypercore.v1.LossStep"> & {
  * Use `create(LossStepSchema)` to create a new message.
  */
 export const LossStepSchema: GenMessage<LossStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 15);
+  messageDesc(file_hypercore_v1_loss, 17);
 
 /**
  * @generated from message hypercore.v1.ProbeRequest
@@ -536,7 +618,7 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
  * Use `create(ProbeRequestSchema)` to create a new message.
  */
 export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 16);
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * @generated from message hypercore.v1.NodeProbe
@@ -730,7 +812,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  * Use `create(NodeProbeSchema)` to create a new message.
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 17);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * @generated from message hypercore.v1.WorkloadMount
@@ -752,7 +834,7 @@ export type WorkloadMount = Message<"hypercore.v1.WorkloadMount"> & {
  * Use `create(WorkloadMountSchema)` to create a new message.
  */
 export const WorkloadMountSchema: GenMessage<WorkloadMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * What the space of a volume's copy is taken by.
@@ -776,7 +858,7 @@ export type DeletedSpace = Message<"hypercore.v1.DeletedSpace"> & {
  * Use `create(DeletedSpaceSchema)` to create a new message.
  */
 export const DeletedSpaceSchema: GenMessage<DeletedSpace> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * How much is used of something that can run out.
@@ -819,7 +901,7 @@ export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
  * Use `create(LimitUseSchema)` to create a new message.
  */
 export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * @generated from message hypercore.v1.AddressClash
@@ -843,7 +925,7 @@ export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
  * Use `create(AddressClashSchema)` to create a new message.
  */
 export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 23);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -865,7 +947,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 22);
+  messageDesc(file_hypercore_v1_loss, 24);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -891,7 +973,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 23);
+  messageDesc(file_hypercore_v1_loss, 25);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -904,7 +986,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 24);
+  messageDesc(file_hypercore_v1_loss, 26);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -923,7 +1005,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 25);
+  messageDesc(file_hypercore_v1_loss, 27);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -940,7 +1022,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 26);
+  messageDesc(file_hypercore_v1_loss, 28);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -976,7 +1058,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 27);
+  messageDesc(file_hypercore_v1_loss, 29);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -1012,7 +1094,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 28);
+  messageDesc(file_hypercore_v1_loss, 30);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -1025,7 +1107,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 29);
+  messageDesc(file_hypercore_v1_loss, 31);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -1038,7 +1120,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 30);
+  messageDesc(file_hypercore_v1_loss, 32);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -1064,7 +1146,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 31);
+  messageDesc(file_hypercore_v1_loss, 33);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.

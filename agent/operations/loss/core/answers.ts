@@ -1,0 +1,87 @@
+/**
+ * The three questions with which every report begins: Is everything running? Was data lost? How old is the last backup?
+ *
+ * @module
+ */
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { setAsideFrom } from "../../../../runtime/volumes/names.ts";
+import { backupAnswer, type BackupState } from "./backup_answer.ts";
+import { dataAnswer, type DataState } from "./data_answer.ts";
+import { ownerOf } from "./findings.ts";
+import type { Outage, Owner } from "./outage.ts";
+import { runningAnswer, type RunningState } from "./running_answer.ts";
+import type { Snapshot } from "./snapshot.ts";
+
+/** An answer as a code for programs, and as one or more complete sentences. */
+export interface Answer<State> {
+  state: State;
+  text: string;
+}
+
+/** See the message `Answers`. */
+export interface Answers {
+  running: Answer<RunningState>;
+  data: Answer<DataState>;
+  backup: Answer<BackupState>;
+  /** The earliest among the times of each volume's last backup, milliseconds since the epoch; zero if no backup is known. */
+  backupAtMs: number;
+}
+
+/** The answers for a part of the cluster, and for each application in that part, by name. */
+export interface AllAnswers {
+  answers: Answers;
+  applications: Record<string, Answers>;
+}
+
+/** What a node knows. `Snapshots.addBackups` and the probes of a check make the answers more exact, but are not required. */
+export interface Knowledge {
+  snapshot: Snapshot;
+  applications: readonly AppState[];
+  /** Without it, a service that is failing over counts as down. */
+  outage?: Outage;
+}
+
+/** Answers the three questions for everything in `knowledge`. */
+export function answersOf(knowledge: Knowledge): Answers {
+  const { atMs, ...backup } = backupAnswer(knowledge.snapshot);
+  return {
+    running: runningAnswer(knowledge),
+    data: dataAnswer(knowledge.snapshot),
+    backup,
+    backupAtMs: atMs,
+  };
+}
+
+/**
+ * Answers the three questions for the cluster, and for each application. With `includes`, the answers are only about the applications
+ * and workloads that it accepts, and name no others.
+ */
+export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => boolean): AllAnswers {
+  const { snapshot } = knowledge;
+  const narrow = narrower(knowledge);
+  const applications = knowledge.applications
+    .filter(({ name }) => includes?.({ topic: "application", subject: name }) ?? true);
+  const workloads = snapshot.workloads.filter((each) => includes?.(ownerOf(each)) ?? true);
+  const byApplication = Map.groupBy(workloads, ({ request }) => request.replica?.application);
+  return {
+    answers: answersOf(includes === undefined ? knowledge : narrow(applications, workloads)),
+    applications: Object.fromEntries(
+      applications.map((each) => [each.name, answersOf(narrow([each], byApplication.get(each.name) ?? []))]),
+    ),
+  };
+}
+
+/** Returns a function that reduces `knowledge` to some applications and workloads, their volumes, and the data set aside from those. */
+function narrower({ snapshot, outage }: Knowledge) {
+  const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
+  return (applications: readonly AppState[], workloads: Snapshot["workloads"]): Knowledge => {
+    const used = workloads.flatMap(({ volumes }) => volumes);
+    // The volumes of a stopped service have no workload in the snapshot while their node is down.
+    const names = [
+      ...used.map(({ register }) => register.name),
+      ...applications.flatMap(({ services }) => services).flatMap(({ volumes }) => Object.keys(volumes)),
+    ];
+    const volumes = [...new Set([...used, ...names.flatMap((name) => byOrigin.get(name) ?? [])])];
+    return { snapshot: { ...snapshot, workloads, volumes }, applications, outage };
+  };
+}

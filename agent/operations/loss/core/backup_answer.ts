@@ -1,0 +1,102 @@
+import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
+import { writtenFolders } from "../../../spec/folders.ts";
+import type { Answer } from "./answers.ts";
+import { lateBackups, ownerOf } from "./findings.ts";
+import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
+
+export type BackupState = "current" | "failing" | "pending" | "partial" | "off" | "unknown" | "none";
+
+/** The backups of a volume or a writable bind mount. */
+interface Coverage {
+  /** Name of the application or workload that uses the data. */
+  owner: string;
+  /** Time of the last backup, milliseconds since the epoch; zero if none is known. */
+  atMs: number;
+  isScheduled: boolean;
+  /** Whether it has backups on a node that has not told their times. */
+  hasUnlisted: boolean;
+}
+
+/** Answers "How old is the last backup?" for the data that workloads use. `atMs` is as in `Answers.backupAtMs`. */
+export function backupAnswer(snapshot: Snapshot): Answer<BackupState> & { atMs: number } {
+  const all = coverages(snapshot);
+  if (all.length === 0) return { state: "none", text: "No service has data to back up.", atMs: 0 };
+  const saved = all.filter(({ atMs }) => atMs > 0).sort((a, b) => a.atMs - b.atMs);
+  const unsaved = all.filter(({ atMs }) => atMs === 0);
+  const unlisted = unsaved.filter(({ hasUnlisted }) => hasUnlisted);
+  const pending = unsaved.filter(({ hasUnlisted, isScheduled }) => isScheduled && !hasUnlisted);
+  const off = all.filter(({ isScheduled }) => !isScheduled);
+  if (saved.length + unlisted.length === 0 && off.length === all.length) {
+    return { state: "off", text: "There is no backup: backups are off.", atMs: 0 };
+  }
+  const late = new Set(lateBackups(snapshot).map(({ subject }) => subject));
+  const failing = snapshot.workloads.filter(({ name }) => late.has(name)).map((each) =>
+    ownerOf(each).subject
+  );
+  const ownersOf = (some: readonly Coverage[]) => someOf(some.map(({ owner }) => owner));
+  const { offsite } = snapshot;
+  const remarks: [BackupState, boolean, string][] = [
+    ["failing", failing.length > 0, `New backups of ${someOf(failing)} are failing or late.`],
+    ["failing", Boolean(offsite?.isLate || offsite?.problem), "New offsite backups are failing or late."],
+    ["unknown", unlisted.length > 0, `The age of the last backup of ${ownersOf(unlisted)} is not known.`],
+    ["pending", pending.length > 0, `There is no backup of ${ownersOf(pending)} yet.`],
+    [
+      off.length === all.length ? "off" : "partial",
+      off.length > 0,
+      `Scheduled backups are off for ${off.some(isPartOf(all)) ? "some data of " : ""}${ownersOf(off)}.`,
+    ],
+  ];
+  const applicable = remarks.filter(([, applies]) => applies);
+  return {
+    state: applicable.at(0)?.[0] ?? "current",
+    text: [...saved.length > 0 ? [ageSentence(saved, snapshot)] : [], ...applicable.map(([, , text]) => text)]
+      .join(" "),
+    atMs: saved.at(0)?.atMs ?? 0,
+  };
+}
+
+/** `saved` is ordered by time, the oldest first. */
+function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
+  const [oldest] = saved;
+  const age = ageText(nowMs - oldest.atMs);
+  if (saved.every(({ atMs }) => ageText(nowMs - atMs) === age)) return `The last backup is ${age} old.`;
+  const others = saved.some(({ owner }) => owner !== oldest.owner) ? "; no other is older" : "";
+  return `The last backup of ${oldest.owner} is ${age} old${others}.`;
+}
+
+/** Returns a function that reports whether the owner of some data also has data with scheduled backups. */
+function isPartOf(all: readonly Coverage[]): (coverage: Coverage) => boolean {
+  const scheduled = new Set(all.filter(({ isScheduled }) => isScheduled).map(({ owner }) => owner));
+  return ({ owner }) => scheduled.has(owner);
+}
+
+function coverages(snapshot: Snapshot): Coverage[] {
+  const uses = snapshot.workloads.flatMap((workload) =>
+    workload.volumes.map((volume) => ({ workload, volume }))
+  );
+  const ofVolumes = Array.from(
+    Map.groupBy(uses, ({ volume }) => volume),
+    ([volume, users]) => coverageOf(volume, { users: users.map(({ workload }) => workload), snapshot }),
+  );
+  const ofPaths = snapshot.workloads
+    .filter(({ request, folderOwner }) => folderOwner === undefined && writtenFolders(request).length > 0)
+    .map((each) => ({ owner: ownerOf(each).subject, atMs: 0, isScheduled: false, hasUnlisted: false }));
+  return [...ofVolumes, ...ofPaths];
+}
+
+function coverageOf(
+  volume: VolumeInfo,
+  { users, snapshot }: { users: readonly WorkloadInfo[]; snapshot: Snapshot },
+): Coverage {
+  const scheduled = users.filter(({ state }) => state.sourceRequest?.backup !== undefined);
+  const hasUnlisted = volume.places.some(({ timesMs }) => timesMs === undefined);
+  // A workload's own report can be outdated, so it counts only while a node with backups has not listed them.
+  const reported = hasUnlisted ? scheduled.map(({ state }) => Number(state.backupAtMs)) : [];
+  const stored = volume.places.flatMap(({ timesMs = [] }) => timesMs);
+  return {
+    owner: ownerOf(users[0]).subject,
+    atMs: Math.max(volume.offsiteAtMs ?? 0, ...reported, ...stored),
+    isScheduled: scheduled.length > 0 || snapshot.offsite !== undefined,
+    hasUnlisted,
+  };
+}

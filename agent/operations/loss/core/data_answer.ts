@@ -1,0 +1,101 @@
+import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
+import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { writtenFolders } from "../../../spec/folders.ts";
+import type { Answer } from "./answers.ts";
+import { liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
+
+export type DataState = "intact" | "lost" | "restored" | "unknown";
+
+/** The states other than `intact`, the worst first, with the words that begin the answer. */
+const VERDICTS = [
+  ["lost", "Data was lost"],
+  ["unknown", "It is not known whether data was lost"],
+  ["restored", "Older data was restored"],
+] as const;
+/** Maximum number of reasons in the answer. */
+const MAX_REASONS = 2;
+
+/** Why the data of `name`, a volume or a path, is not known to be intact. `text` words the reason for one or more names. */
+interface Doubt {
+  state: typeof VERDICTS[number][0];
+  name: string;
+  text(names: string): string;
+}
+
+/** Answers "Was data lost?". The state is `intact` only if a live node has every synced write of every volume. */
+export function dataAnswer(snapshot: Snapshot): Answer<DataState> {
+  const doubts = [
+    ...snapshot.volumes.flatMap((volume) => doubtAbout(volume, snapshot) ?? []),
+    ...unreachablePaths(snapshot),
+  ];
+  const sentences = VERDICTS.flatMap(([state, verdict]) => {
+    const alike = Map.groupBy(doubts.filter((each) => each.state === state), ({ text }) => text(""));
+    const reasons = Array.from(alike.values(), (like) => like[0].text(someOf(like.map(({ name }) => name))));
+    const more = reasons.length > MAX_REASONS ? ["more volumes are affected"] : [];
+    const text = `${verdict}: ${[...reasons.slice(0, MAX_REASONS), ...more].join("; ")}.`;
+    return reasons.length === 0 ? [] : { state, text };
+  });
+  if (sentences.length > 0) {
+    return { state: sentences[0].state, text: sentences.map(({ text }) => text).join(" ") };
+  }
+  const { headcount, nodes, volumes } = snapshot;
+  if (volumes.length > 0 && !isMajority(headcount)) {
+    const reach = `this node reaches only ${headcount.alive} of ${headcount.known} nodes`;
+    return { state: "unknown", text: `It is not known whether data was lost: ${reach}.` };
+  }
+  // As after any power cut, writes that were only in the memory of a failed node are gone.
+  const hasFailure = volumes.length > 0 && nodes.values().some(({ life }) => life === "unreachable");
+  const text = hasFailure
+    ? "No data was lost: every write that was synced to disk is on a running node."
+    : "No data was lost.";
+  return { state: "intact", text };
+}
+
+function doubtAbout(volume: VolumeInfo, snapshot: Snapshot): Doubt | undefined {
+  const { register } = volume;
+  const { name, holder, restoredAtMs, mirroring } = register;
+  const node = nodeName(snapshot, holder);
+  const doubt = (state: Doubt["state"], text: Doubt["text"]) => ({ state, name, text });
+  if (register.copyId === "") {
+    return doubt("lost", (names) => `the current copy of ${names} was on ${node}, which was declared lost`);
+  }
+  if (restoredAtMs > 0) {
+    const age = ageText(snapshot.nowMs - restoredAtMs);
+    return hasReplacedData(volume, snapshot)
+      ? doubt(
+        "restored",
+        (names) => `${names} went back to the state of ${age} ago, and the newer data is set aside`,
+      )
+      : doubt("lost", (names) => `${names} went back to the state of ${age} ago, without the later writes`);
+  }
+  if (divergedFrom(name) !== undefined) {
+    return doubt("unknown", (names) => `some writes may exist only in the set-aside copy ${names}`);
+  }
+  if (mirroring?.isDamaged) return doubt("unknown", (names) => `the file system of ${names} is damaged`);
+  if (mirroring?.differingBlocks) return doubt("unknown", (names) => `the copies of ${names} differ`);
+  if (snapshot.nodes.get(holder)?.life !== "live" && liveMirrors(snapshot, register).length === 0) {
+    return doubt(
+      "unknown",
+      (names) => `the only current copy of ${names} is on ${node}, which is unreachable`,
+    );
+  }
+}
+
+/** Reports whether the data that a restore has replaced still exists as another volume. */
+export function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boolean {
+  const { name, restoredAtMs, replacedUntilMs } = register;
+  const sinceMs = Math.max(restoredAtMs, replacedUntilMs);
+  return volumes.some((other) => isNameWithTime(other.register.name, { name, sinceMs }));
+}
+
+/** Returns a doubt for each writable bind mount on a node that is not live. */
+function unreachablePaths(snapshot: Snapshot): Doubt[] {
+  return snapshot.workloads.flatMap(({ request, folderOwner, folderNodeId }) => {
+    if (folderNodeId === undefined || folderOwner !== undefined) return [];
+    if (snapshot.nodes.get(folderNodeId)?.life === "live") return [];
+    const node = nodeName(snapshot, folderNodeId);
+    const text = (names: string) => `the only current copy of ${names} is on ${node}, which is unreachable`;
+    return writtenFolders(request).map((name): Doubt => ({ state: "unknown", name, text }));
+  });
+}

@@ -1,0 +1,101 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
+import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
+import type { Answer, Knowledge } from "./answers.ts";
+import { missingVoters } from "./findings.ts";
+import { someOf, type WorkloadInfo } from "./snapshot.ts";
+
+export type RunningState = "running" | "down" | "starting" | "stopped" | "unknown" | "none";
+
+/** What a service can be doing instead of running, the worst first: the resulting state, and the words for one and for several. */
+const ACTIVITIES = {
+  down: ["down", "is down", "are down"],
+  unhealthy: ["down", "fails its health check", "fail their health checks"],
+  unseen: ["unknown", "may be down", "may be down"],
+  failover: ["starting", "is failing over to another node", "are failing over to other nodes"],
+  starting: ["starting", "is starting", "are starting"],
+  stopped: ["stopped", "was stopped on purpose", "were stopped on purpose"],
+} as const;
+
+type Activity = keyof typeof ACTIVITIES | "running";
+
+/** A service of an application, or a workload of `spawn`. */
+interface Service {
+  name: string;
+  activity: Activity;
+}
+
+/** Answers "Is everything running?". A service runs if at least one of its replicas is known to serve. */
+export function runningAnswer(knowledge: Knowledge): Answer<RunningState> {
+  const { snapshot, applications } = knowledge;
+  const services = [
+    ...applications.flatMap((each) => servicesOf(each, knowledge)),
+    ...snapshot.workloads.filter(({ request }) => request.replica === undefined)
+      .map((each) => ({ name: each.name, activity: activityOf(each, knowledge) })),
+  ];
+  if (services.length === 0) return { state: "none", text: "No services are deployed." };
+  const byActivity = Map.groupBy(services, ({ activity }) => activity);
+  const running = byActivity.get("running")?.length ?? 0;
+  if (running === services.length) {
+    const text = running === 1 ? `${services[0].name} is running.` : `All ${running} services are running.`;
+    return { state: "running", text };
+  }
+  const others = Object.entries(ACTIVITIES).flatMap(([activity, [state, one, several]]) => {
+    const names = byActivity.get(activity as Activity)?.map(({ name }) => name) ?? [];
+    return names.length === 0
+      ? []
+      : { state, text: `${someOf(names)} ${names.length === 1 ? one : several}` };
+  });
+  const details = others.map(({ text }) => text).join("; ");
+  const count = `${running} of ${countOf(services.length, "service")} ${
+    running === 1 ? "is" : "are"
+  } running`;
+  return { state: others[0].state, text: services.length === 1 ? `${details}.` : `${count}: ${details}.` };
+}
+
+function servicesOf(application: AppState, knowledge: Knowledge): Service[] {
+  const { status, troubles } = application;
+  if (status === "removing") return [];
+  const isUpdating = status === "rolling out" && troubles.length === 0;
+  const failure = isUpdating ? "starting" : status === "unhealthy" ? "unhealthy" : "down";
+  // A global service has no replicas while no node meets its constraints.
+  const wanted = application.services.filter(({ name, replicas }) =>
+    replicas > 0 || troubles.some((text) => text.startsWith(`"${name}" `))
+  );
+  return wanted.map(({ name, ready, replicas, stopped, workloadIds }): Service => {
+    const service = { name: `${application.name}/${name}` };
+    if (ready > 0) return { ...service, activity: "running" };
+    if (replicas > 0 && stopped >= replicas) return { ...service, activity: "stopped" };
+    const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
+      .map((each) => activityInOutage(each, knowledge)).find((each) => each !== undefined);
+    return { ...service, activity: inOutage ?? failure };
+  });
+}
+
+function activityOf(workload: WorkloadInfo, knowledge: Knowledge): Activity {
+  const { snapshot } = knowledge;
+  const { state, nodeId = "" } = workload;
+  if (state.status === "stopped") return "stopped";
+  const isOnLiveNode = snapshot.nodes.get(nodeId)?.life === "live" &&
+    missingVoters(snapshot, workload).length === 0;
+  if (isOnLiveNode && (isHealthy(state) || servesUnchecked(state)) && !failsToWake(state)) return "running";
+  const inOutage = activityInOutage(workload, knowledge);
+  if (inOutage !== undefined || !isOnLiveNode) return inOutage ?? "down";
+  if (state.status === "running" && state.health === "unhealthy") return "unhealthy";
+  const isStarting = state.status === "starting" || state.health === "starting";
+  return isStarting && state.restarts === 0 ? "starting" : "down";
+}
+
+/** Returns what a workload that does not serve is doing because of an unreachable node; undefined if it is simply down. */
+function activityInOutage(workload: WorkloadInfo, { snapshot, outage }: Knowledge): Activity | undefined {
+  const { name, nodeId = "", request: { replica } } = workload;
+  const life = snapshot.nodes.get(nodeId)?.life;
+  // Containers outlive a stopped agent, and a node without a majority may be the one that is cut off.
+  if (life === "left" || (life !== "live" && !isMajority(snapshot.headcount))) return "unseen";
+  const outlook = outage?.workloads.find((each) =>
+    each.application === replica?.application && each.name === (replica?.service ?? name)
+  );
+  return outlook?.outcome === "switches" ? "failover" : undefined;
+}
