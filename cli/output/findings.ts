@@ -1,84 +1,136 @@
 /**
- * The lines of `hypercore check`: each cause once, its effects below it, and like findings in one line.
+ * The output of `hypercore check`: the answers to the three questions, and then each problem once, with its effects and its fix.
  *
  * @module
  */
-import type { Finding } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { likeGroups, someOf } from "../../runtime/lib/wording/repeats.ts";
-import {
-  type Cause,
-  causesOf,
-  sharedOf,
-  STATUSES,
-  worstStatus,
-} from "../../agent/operations/loss/list/grouping.ts";
+import type { CheckResponse, Finding } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { countOf } from "../../runtime/lib/wording/amounts.ts";
+import { likeGroups } from "../../runtime/lib/wording/repeats.ts";
+import { type Cause, causesOf, sharedOf, worstStatus } from "../../agent/operations/loss/list/grouping.ts";
+import { statementOf } from "../../agent/operations/loss/list/sentences.ts";
 import { printable } from "./mod.ts";
 
-/** Maximum number of lines with the same status and topic, and of the effects of one cause with the same topic. */
+/** Maximum number of problems with the same status and topic, and of the effects of one cause with the same topic. */
 const MAX_SIMILAR = 10;
 /** Maximum length of the text of a finding, and of its remedy. */
 const MAX_TEXT_LENGTH = 2_000;
+/** Maximum length of the worst problem's description in the first line. A longer one is only counted there. */
+const MAX_HEADLINE_LENGTH = 80;
+const NO_ANSWERS = "This agent is too old to report whether data was lost, or how old the last backup is.";
 
-/** Formats a summary that counts the causes, and then these. With `isWhole`, each finding is counted and printed by itself. */
-export function findingsText(findings: readonly Finding[], { isWhole }: { isWhole: boolean }): string {
-  const causes = isWhole
-    ? findings.map((each): Cause => ({ status: worstStatus([each]), findings: [each], effects: [] }))
-    : causesOf(findings);
-  const counts = STATUSES.map((each) => `${causes.filter(({ status }) => status === each).length} ${each}`);
-  const kinds = Map.groupBy(causes, ({ status, findings: [{ topic }] }) => `${status} ${topic}`);
-  const rows = [...kinds.values()].flatMap((all) => {
-    const [{ status, findings: [{ topic }] }] = all;
-    const shown = isWhole ? all : all.slice(0, MAX_SIMILAR);
-    return [
-      ...shown.flatMap(({ findings, effects }) => [
-        [status, labelOf(findings), adviceText(wordingOf(findings))],
-        ...effectRows(effects),
-      ]),
-      ...moreRows(all.length - shown.length, [status, topic]),
-    ];
-  });
-  const [first, second] = [0, 1].map((at) => rows.reduce((width, row) => Math.max(width, row[at].length), 0));
-  return `${worstStatus(findings).toUpperCase()}: ${counts.join(", ")}\n` +
-    rows.map(([status, label, text]) =>
-      `${status.padEnd(first)}  ${printable(label).padEnd(second)}  ${text}\n`
-    )
-      .join("");
+/** Formats the report of a check. With `isWhole`, it has every finding by itself, also the forecasts and details that need no action. */
+export function checkText(
+  { findings, answers }: Pick<CheckResponse, "findings" | "answers">,
+  { isWhole }: { isWhole: boolean },
+): string {
+  const problems = problemsOf(findings);
+  const remarks = findings.filter(({ status }) => status === "ok");
+  const notes = remarks.filter(({ isNote }) => isNote);
+  const [running, ...others] = answers === undefined
+    ? ["", NO_ANSWERS]
+    : [answers.running, answers.data, answers.backup].map((answer) => shown(answer?.text ?? ""));
+  const first = [`${worstStatus(findings).toUpperCase()}:`, headline(problems), running];
+  const summary = [first.filter((part) => part !== "").join(" "), ...others];
+  if (answers === undefined && problems.length === 0) summary[0] += " No problem was found.";
+  const blocks = isWhole
+    ? findings.filter(({ status }) => status !== "ok")
+      .map((each) => problemLines({ status: worstStatus([each]), findings: [each], effects: [] }))
+    : shortened(problems, {
+      keyOf: ({ status, findings: [{ topic }] }) => `${status} ${topic}`,
+      linesOf: problemLines,
+    });
+  const last = isWhole
+    ? [...notes, ...remarks.filter(({ isNote }) => !isNote)].flatMap((each) => remarkLines([each]))
+    : shortened([...Map.groupBy(notes, ({ topic, text }) => `${topic} ${text}`).values()], {
+      keyOf: ([{ topic }]) => topic,
+      linesOf: remarkLines,
+    }).flat();
+  if (!isWhole && remarks.length > notes.length) last.push("Add --all to see forecasts and details.");
+  const paragraphs = problems.length === 0 && !isWhole ? [[...summary, ...last]] : [summary, ...blocks, last];
+  return paragraphs.filter(({ length }) => length > 0).map((lines) => `${lines.join("\n")}\n`).join("\n");
 }
 
 /** Formats a text with its remedy, and the commands to which that refers in further lines. */
 export function adviceText(
   { text, remedy, commands }: Pick<Finding, "text" | "remedy" | "commands">,
 ): string {
-  const shown = (parts: string[]) =>
-    parts.filter((part) => part !== "").map((part) => printable(part, MAX_TEXT_LENGTH));
-  return [shown([text, remedy]).join(". Remedy: "), ...shown(commands)].join("\n    ");
+  const parts = [text, remedy].filter((part) => part !== "").map(shown);
+  return [parts.join(". Fix: "), ...commands.map(shown)].join("\n    ");
+}
+
+/** Groups what needs action by its cause: first what is wrong now, and then the forecasts. */
+function problemsOf(findings: readonly Finding[]): Cause[] {
+  const wrong = findings.filter(({ status }) => status !== "ok");
+  // The forecast for a node repeats those for its applications and workloads.
+  const own = wrong.filter(({ topic }) => topic !== "node");
+  const causes = causesOf(worstStatus(own) === worstStatus(wrong) ? own : wrong);
+  return [...causes.filter((each) => !isForecast(each)), ...causes.filter(isForecast)];
+}
+
+function isForecast({ findings }: Cause): boolean {
+  return findings[0].isForecast;
+}
+
+/** Returns the sentence of the first line that says why the status is not `ok`; empty if it is. */
+function headline(problems: readonly Cause[]): string {
+  if (problems.length === 0) return "";
+  const current = problems.filter((each) => !isForecast(each));
+  if (current.length === 0) {
+    return "Nothing has failed, but the cluster is not prepared for the loss of a node.";
+  }
+  // The first clause after the subject is the claim, and the rest explains it.
+  const [like] = current.map(({ findings }) => findings);
+  const claims = like.map((each) => ({ ...each, text: each.text.split(/: |; | \(/)[0], summary: undefined }));
+  const claim = sentence(statementOf(claims).text);
+  if (claim.length > MAX_HEADLINE_LENGTH) return `${countOf(current.length, "problem")} found.`;
+  return current.length === 1
+    ? claim
+    : `${claim.slice(0, -1)} (and ${countOf(current.length - 1, "more problem")} below).`;
+}
+
+function problemLines(cause: Cause): string[] {
+  const { status, findings, effects } = cause;
+  const { text, remedy, commands } = statementOf(findings);
+  const severity = status === "critical" ? "Critical" : "Warning";
+  return [
+    `${isForecast(cause) ? `Forecast (${status})` : severity}: ${sentence(text)}`,
+    ...effectLines(effects).map((line) => `  ${line}`),
+    ...remedy === "" ? [] : [`  Fix: ${sentence(remedy)}`],
+    ...commands.map((command) => `    ${shown(command)}`),
+  ];
 }
 
 /** An effect ends with its cause, and so needs no remedy of its own. */
-function effectRows(effects: readonly Finding[]): string[][] {
-  return [...Map.groupBy(effects, ({ topic }) => topic)].flatMap(([topic, same]) => {
-    const groups = likeGroups(same, (each) => sharedOf(each).text);
-    return [
-      ...groups.slice(0, MAX_SIMILAR).map((
-        like,
-      ) => ["", `- ${labelOf(like)}`, printable(wordingOf(like).text, MAX_TEXT_LENGTH)]),
-      ...moreRows(groups.length - MAX_SIMILAR, ["", `- ${topic}`]),
-    ];
+function effectLines(effects: readonly Finding[]): string[] {
+  const ordered = effects.toSorted((a, b) => Number(a.isForecast) - Number(b.isForecast));
+  return shortened(likeGroups(ordered, (each) => `${each.topic} ${sharedOf(each).text}`), {
+    keyOf: ([{ topic, isForecast }]) => `${topic} ${isForecast}`,
+    linesOf: (like) => [`${like[0].isForecast ? "Forecast: " : ""}${sentence(statementOf(like).text)}`],
+  }).flat();
+}
+
+function remarkLines(like: readonly Finding[]): string[] {
+  const { text, remedy } = statementOf(like);
+  const label = like[0].isNote ? "Note" : like[0].isForecast ? "Forecast" : "Detail";
+  return [[`${label}:`, sentence(text), ...remedy === "" ? [] : [sentence(remedy)]].join(" ")];
+}
+
+/** Returns the lines of each item. Of the items with the same key, those beyond {@linkcode MAX_SIMILAR} are only counted. */
+function shortened<T>(
+  items: readonly T[],
+  { keyOf, linesOf }: { keyOf: (item: T) => string; linesOf: (item: T) => string[] },
+): string[][] {
+  return [...Map.groupBy(items, keyOf).values()].flatMap((similar) => {
+    const omitted = similar.length - MAX_SIMILAR;
+    const more = omitted > 0 ? [[`Add --all to see ${omitted} more of this kind.`]] : [];
+    return [...similar.slice(0, MAX_SIMILAR).map(linesOf), ...more];
   });
 }
 
-function moreRows(count: number, head: string[]): string[][] {
-  return count > 0 ? [[...head, `and ${count} more, which --all shows`]] : [];
+function sentence(text: string): string {
+  return `${shown(text).replace(/^[a-z]/, (letter) => letter.toUpperCase()).replace(/\.$/, "")}.`;
 }
 
-function labelOf(like: readonly Finding[]): string {
-  return `${like[0].topic} ${like.length === 1 ? like[0].subject : `(${like.length})`}`;
-}
-
-function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
-  if (like.length === 1) return like[0];
-  const { text, remedy } = sharedOf(like[0]);
-  const names = someOf(like.map(({ subject }) => subject));
-  const sentence = text.startsWith("it ") ? `each of ${names}${text.slice(2)}` : `${names}: ${text}`;
-  return { text: sentence, remedy, commands: like[0].commands };
+function shown(text: string): string {
+  return printable(text, MAX_TEXT_LENGTH);
 }

@@ -313,12 +313,15 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const web = { image: "web:1", template: { exceedsDefaults: true, memory: 2 * sizeBytes / 2 ** 20 } };
     const check = async () => JSON.stringify(await n1.call("hypercore.v1.LossService/Check", {}));
     assert.equal((await blog({ web })).problem, "");
-    assert.doesNotMatch(await check(), /MiB left/);
+    assert.doesNotMatch(await check(), /MiB of free memory/);
     const [{ nodeName, workload }] = n1.running.cluster.core.replicas("blog");
     for (const { name, engine } of nodes) {
       engine.memory.used.set(name === nodeName ? workload.id : "other", 0.75 * sizeBytes);
     }
-    await until("no survivor has room", async () => /no other node has 18432 MiB left/.test(await check()));
+    await until(
+      "no survivor has room",
+      async () => /no other node has 18432 MiB of free memory/.test(await check()),
+    );
     await assert.rejects(blog({ web: { ...web, image: "web:2" } }, true), /18432 MiB.*stop-first/);
     await blog({ web: { ...web, image: "web:2", stopFirst: true } }, true);
     for (const { engine } of nodes) engine.memory.used.clear();

@@ -166,7 +166,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     other.define({ report: [`${cwd}/rows:/in:ro`, "./jobs:/jobs"] });
     const output = await other.cli(COVER);
     assert.match(output, /^! report sees the live files that site has/m);
-    assert.match(output, /pins it to its node.*make it a service of site/);
+    assert.match(output, /ties it to its node.*make it a service of site/);
     assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
       "/in bind",
       "/jobs volume",

@@ -61,8 +61,14 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   await cli("up -d", { at: "first" });
 
   await step("check, drain and offsite status name a plain path, and up offers --backup", async () => {
-    assert.match(await cli("check blog", { code: 2 }), /first\/data is unprotected[^]*up --backup/);
-    assert.match(await cli("drain n1", { code: 1 }), /first\/data is unprotected.*up --copies 2/);
+    assert.match(
+      await cli("check blog", { code: 2 }),
+      /first\/data has no mirror and no backup[^]*up --backup/,
+    );
+    assert.match(
+      await cli("drain n1", { code: 1 }),
+      /first\/data has no mirror and no backup.*up --copies 2/,
+    );
     await cli("uncordon n1");
     const target = create(OffsiteSettingsSchema, {
       target: { url: "/offsite" },

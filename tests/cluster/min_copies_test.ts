@@ -73,7 +73,7 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
       cli(holder, "check"),
       cli(holder, `node lost --dry-run ${mirror.name}`),
     ]);
-    assert.match(check, /critical unreachable n\d .* - copies shop_pg it has 1 of 2 copies/);
+    assert.match(check, /Critical: Node n\d is down.* Volume shop_pg has 1 of 2 copies.* Fix: /);
     assert.match(plan, /LOWERED from 2 to 1/);
   });
 

@@ -90,7 +90,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     digests.delete(voter.name);
     downloaded.resolve();
     assert.deepEqual(await waited, ["", true]);
-    assert.match(await check(), /^ok: .* db returns automatically$/);
+    assert.match(await check(), /^ok: .* db would restart automatically$/);
     assert.ok(!digests.has(voter.name));
   });
 

@@ -57,10 +57,11 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     shop.fail(holder);
     const [text, json] = await Promise.all([cli("check", 2), cli("check --json", 2)]);
     assertSaidOnce(text);
-    assert.match(text, new RegExp(`^CRITICAL: 1 critical.*\ncritical +unreachable ${dead} `));
+    assert.equal(text.match(/^Critical: /gm)!.length, 1, text);
+    assert.match(text, new RegExp(`^CRITICAL: Node ${dead} is down\\b`));
     assert.match(
       text,
-      new RegExp(`- copies \\(13\\) +each of .* and 10 more has 1 of 2 copies in sync, ${dead} is`),
+      new RegExp(`^  Each of the volumes .* and 10 more has 1 of 2 copies in sync, ${dead} is`, "m"),
     );
     const findings: { topic: string; cause?: string }[] = JSON.parse(json).findings;
     assert.deepEqual(
@@ -77,7 +78,9 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
       () =>
         core.list().filter(({ isLive, workload }) => isLive && workload.health === "healthy").length === 5,
     );
-    assert.match(await cli("check", 2), /^CRITICAL: 1 critical/);
+    const text = await cli("check", 2);
+    assert.match(text, /^CRITICAL: Node n\d is down.* All 5 services are running\.\nNo data was lost/);
+    assert.equal(text.match(/^Critical: /gm)!.length, 1, text);
     await assertScreens("check", "apps", "apps blog", "volume list");
     const sent = await until(
       "the volumes are reported",

@@ -62,7 +62,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
   await t.step("check names the data of an application that is down", async () => {
     assert.match(
       await run("check wiki", { code: 1 }),
-      /it is not deployed, and keeps its data: wiki_pages on n2/,
+      /Application wiki is not deployed, and keeps its data: wiki_pages on n2/,
     );
   });
 

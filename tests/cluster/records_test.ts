@@ -32,7 +32,10 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
       (await runCli(["check", "--api", `127.0.0.1:${first.running.apiAddress.port}`])).out
         .replace(/\s+/g, " ");
     Object.assign(n1.table.usage.contents, { bytes: 0.8 * QUOTAS.contents.limit.bytes + 1 });
-    assert.match(await check(), /51.2 of its 64 MiB for files of applications are in use .*remove unused/);
+    assert.match(
+      await check(),
+      /51.2 of its 64 MiB for files of applications are in use .*Fix: Remove unused/,
+    );
     await n1.put("content/shop/a", bytes("a"));
   });
 });

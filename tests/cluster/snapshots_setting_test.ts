@@ -14,7 +14,7 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
   const cli = async (line: string) => {
     const env = { HYPERCORE_API: `127.0.0.1:${holder.running.apiAddress.port}` };
     const { code, out, err } = await runCli(line.split(" "), { env });
-    assert(code === 0 || line === "check", out + err);
+    assert(code === 0 || line === "check --all", out + err);
     await untilRecordsAgree(shop.nodes);
     return out;
   };
@@ -61,7 +61,7 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
     await cli(`volume set ${VOLUME} --copies 1 --snapshots`);
     await untilAlone();
     assert.match(await cli("volume list"), /shop_pg \(a disk image of 16.*\): has snapshots/);
-    for (const line of ["volume list", "apps shop", "check"]) {
+    for (const line of ["volume list", "apps shop", "check --all"]) {
       assert.doesNotMatch(await cli(line), /in sync|1 copies/);
     }
   });

@@ -95,7 +95,7 @@ async function takeApplication(browser: Browser): Promise<void> {
   const look = { ...DESK, height: 900 };
   await take(page, "application", {
     view: "#/apps/shop",
-    shows: /no service waits[^]*down for[^]*1 of 2 copies/,
+    shows: / is down\n[^]*down for[^]*1 of 2 copies/,
     look,
   });
   await page.tab.close();

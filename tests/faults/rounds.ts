@@ -241,7 +241,7 @@ async function holderDies(stage: Stage, { holder, voter }: Cast): Promise<void> 
     );
     await until(
       `${ids[0]} can fail over`,
-      async () => (await machines.cli(voter, ["check", ids[0]])).out.includes("automatically"),
+      async () => (await machines.cli(voter, ["check", "--all", ids[0]])).out.includes("automatically"),
     );
   }
   await stage.begin("power cut", holder);

@@ -198,7 +198,7 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     await n1.run();
     await until(
       "check reports it",
-      async () => /^critical +entry .* on n1, another machine has it/m.test((await n1.cli(["check"])).out),
+      async () => /^Critical: Ingress .* on n1, another machine has it/m.test((await n1.cli(["check"])).out),
     );
     assert.equal(await has(n1), false);
     await client.run("ip", "address", "delete", `${IPV4}/32`, "dev", "lan0");
@@ -216,8 +216,8 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     );
     await recordsAre(agents);
     assert.match(
-      (await n1.cli(["check"])).out,
-      /^ok +entry 10.77.0.100 +n1 holds it; n2, n3 can take over$/m,
+      (await n1.cli(["check", "--all"])).out,
+      /^Detail: Ingress 10.77.0.100: n1 holds it; n2, n3 can take over\.$/m,
     );
   });
 
@@ -276,7 +276,8 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     await first.end("SIGTERM");
     await until(
       "check says so",
-      async () => (await n1.cli(["check"])).out.includes(`${first.name} keeps it while its agent restarts`),
+      async () =>
+        (await n1.cli(["check", "--all"])).out.includes(`${first.name} keeps it while its agent restarts`),
     );
     await serves();
     assert.deepEqual(

@@ -52,6 +52,7 @@ import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
 import { type DomainAddresses, entryFindings } from "./core/entry_findings.ts";
 import { type Finding, identityOf } from "./core/finding.ts";
+import { missingFindings } from "./core/missing_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import {
@@ -162,7 +163,7 @@ export class ClusterCheck {
     const outage = await this.#outage(snapshot, signal);
     return {
       findings: withOutage(withCauses(findings, { snapshot, applications }), outage),
-      ...allAnswers({ snapshot, applications, outage }),
+      ...allAnswers({ snapshot, applications, outage, findings }),
     };
   }
 
@@ -262,6 +263,7 @@ export class ClusterCheck {
       ...degradedFindings(applications),
       ...omissions,
       ...folders,
+      ...missingFindings({ ...snapshot, volumes: [...volumes] }),
       ...mountFindings({ ...snapshot, workloads }),
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
         .filter(({ subject }) => domainsOf(workloads).has(subject)),
@@ -272,7 +274,7 @@ export class ClusterCheck {
     const outage = await this.#outage(snapshot, signal);
     return {
       findings,
-      ...allAnswers({ snapshot, applications, outage }, ({ subject }) => subjects.has(subject)),
+      ...allAnswers({ snapshot, applications, outage, findings }, ({ subject }) => subjects.has(subject)),
     };
   }
 
@@ -320,6 +322,7 @@ export class ClusterCheck {
       ...degradedFindings(applications),
       ...problemsOf(snapshot),
       ...this.#homeFindings(),
+      ...missingFindings(snapshot),
       ...mountFindings(snapshot),
       ...this.#upkeepFindings(),
       ...entryFindings(snapshot, domains),
@@ -393,7 +396,7 @@ export class ClusterCheck {
     }
     const text = `the policies of ${
       judged - most
-    } workloads were not evaluated; "hypercore check APP" does that`;
+    } workloads were not evaluated, because the cluster is too large; "hypercore check APP" evaluates those of one application`;
     const omission: Finding = { status: "ok", topic: "policy", subject: "cluster", text, remedy: "" };
     return { fates, omissions: judged > most ? [omission] : [] };
   }
@@ -496,7 +499,7 @@ export class ClusterCheck {
       signal,
     });
     const text =
-      `packets were sent from the workloads' networks of ${sample.length} of ${live.length} nodes; each check chooses anew`;
+      `the container network was tested on a random sample of ${sample.length} of ${live.length} nodes`;
     return sample.length < live.length
       ? [{ status: "ok", topic: "network", subject: "cluster", text, remedy: "" }]
       : [];
@@ -542,7 +545,10 @@ export interface ProbeOptions {
   engine: Pick<ContainerEngine, "diskLevels" | "replacedMounts">;
   images: Pick<Images, "names">;
   copyFiles: Pick<CopyFiles, "refusal" | "defect" | "deletedSpace">;
-  manager: Pick<WorkloadManager, "checkNode" | "list" | "portFailures" | "room" | "usedMemoryMib">;
+  manager: Pick<
+    WorkloadManager,
+    "checkNode" | "list" | "portFailures" | "room" | "usedMemoryMib" | "volumes"
+  >;
   ports: Pick<PublishedPorts, "ipv4OnlyPorts">;
   restic: Pick<Restic, "require">;
   trial: Pick<ContainerTrial, "failure">;
@@ -588,6 +594,8 @@ export async function probeNode(
     usedMemoryMib: manager.usedMemoryMib(),
     emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
     replacedMounts: await replacedMounts(options),
+    missingVolumeIds: (await manager.volumes().catch(fallBack(options, "volumes", [])))
+      .filter(({ path, mirror }) => path === undefined && mirror === undefined).map(({ id }) => id),
     refusesCopies: copyRefusal !== undefined,
     copyDefect: await options.copyFiles.defect().catch(reasonOf),
     refusal,

@@ -26,10 +26,10 @@ export async function limitUses(sources: LimitSources): Promise<LimitUse[]> {
   const { manager, subnets, copyFiles, apps, schedules, records } = sources;
   const kernel = (await kernelLimitUses(manager.usage.addresses)).map(({ parameter, ...use }) => {
     const wanted = Math.max(KERNEL_MINIMUMS[parameter], 2 * use.max);
-    return { ...use, remedy: `run "sysctl ${parameter}=${wanted}" on it` };
+    return { ...use, remedy: `run "sysctl ${parameter}=${wanted}" on that node` };
   });
   const counted = (what: string, used: number, max: number) => (
-    { name: `places for ${what}`, used, max, remedy: `remove unused ${what}`, isOfCluster: true }
+    { name: `slots for ${what}`, used, max, remedy: `remove unused ${what}`, isOfCluster: true }
   );
   return [
     ...manager.limits,

@@ -71,7 +71,7 @@ export function lossService(
 /** Returns what a token with a scope may know of a check: that a firewall is in the way, but not its rules. */
 export function withoutRules(response: CheckResponse): CheckResponse {
   const hidden = {
-    text: "it drops packets that workloads need",
+    text: "its firewall drops packets that workloads need",
     remedy: `ask an operator to run "hypercore check"`,
     commands: [],
   };

@@ -341,7 +341,7 @@ export class NodeLoss {
       if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
       // The plan was made without knowing of that copy.
       if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
-      if (isGone(volume)) return remove(current, nodeId)(current);
+      if (isGone(volume)) return { ...remove(current, nodeId)(current)!, discardedAtMs: Date.now() };
       return current.copyId === "" ? undefined : abandon(current);
     };
     const known = registers.records.get(register.id);

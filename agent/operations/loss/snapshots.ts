@@ -123,6 +123,7 @@ export class Snapshots {
       nodes,
       workloads,
       volumes,
+      discarded: registers.filter(({ discardedAtMs }) => discardedAtMs !== undefined),
       offsite,
     };
   }

@@ -46,7 +46,7 @@ export class BackupRuns {
 
   /**
    * Backs up the volumes of a task. The caller has their locks. Throws `not-found` if this node has no data of one, and `unavailable` if
-   * no node can store it.
+   * one is not mounted or no node can store the backup.
    */
   async run(task: BackupTask, participant: Participant): Promise<CompletedBackup> {
     const { repositories, backupRecords, restic } = this.#options;
@@ -102,6 +102,10 @@ export class BackupRuns {
     return names.toSorted().map((name) => {
       const volume = all.find((each) => each.name === name);
       if (volume?.path !== undefined) return volume;
+      if (volume?.mirror !== undefined) {
+        const reason = volume.mirror.problem ?? "it is not mounted yet";
+        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${reason}`);
+      }
       const reason = volume === undefined ? "it is not on this node" : "its data is missing";
       throw new RuntimeError("not-found", `Cannot back up volume "${name}": ${reason}`);
     });

@@ -36,6 +36,8 @@ async function scene() {
   const problems: Record<string, string> = {};
   const register = { name: "n1", holder: "n1", ...NO_REWIND };
   const [moved, revoked] = [new Set<string>(), new Set<string>()];
+  const unmounted = new Set<string>();
+  const looks = { count: 0 };
   const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: bigint }[] } };
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {
     const volume = { id: name, name, path: `${dir}/${name}/data` };
@@ -56,7 +58,12 @@ async function scene() {
       nodeId: name,
       manager: {
         list: () => [workload],
-        volumes: () => Promise.resolve(moved.has(name) ? [] : [volume]),
+        volumes() {
+          looks.count++;
+          const mirror = { problem: "it is not mounted", warnings: [], progress: new Map() };
+          const listed = unmounted.has(name) ? { ...volume, path: undefined, mirror } : volume;
+          return Promise.resolve(moved.has(name) ? [] : [listed]);
+        },
         usersOf: () => [workload],
         async whilePaused(_ids: string[], work: PauseWork, onIdle: PauseWork) {
           await onIdle(signal);
@@ -114,6 +121,8 @@ async function scene() {
     problems,
     register,
     moved,
+    unmounted,
+    looks,
     revoked,
     stored,
     async [Symbol.asyncDispose]() {
@@ -195,6 +204,26 @@ Deno.test("a group is backed up alone if the rest of its application cannot be",
   await until("the failure is reported", () => at.problems.n1);
   assert.match(at.problems.n1, /without the others of its application: no node/);
   assert.deepEqual([at.times.n1.length, at.times.n2.length], [1, 0]);
+});
+
+Deno.test("a volume that is not mounted yet is awaited, and is not called missing", async () => {
+  await using at = await scene();
+  at.unmounted.add("n1");
+  await assert.rejects(at.n1.lead(at.both, { signal }), {
+    code: "unavailable",
+    message: /it is not mounted$/,
+  });
+  {
+    using time = new FakeTime();
+    at.n1.restored(["n1"]);
+    at.n1.start();
+    while (at.looks.count < 10) await time.tick(5_000);
+    assert.deepEqual([at.problems.n1, at.times.n1], ["", []]);
+    at.unmounted.clear();
+    await time.tick(5_000);
+  }
+  await until("the backup is complete", () => at.times.n1.length > 0);
+  assert.equal(at.problems.n1, "");
 });
 
 Deno.test("a backup after a restore is later than the replaced data, whatever the clock says", async () => {

@@ -1,5 +1,5 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
@@ -10,7 +10,7 @@ import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../../spec/b
 import { volumeNames } from "../../spec/mounts.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
@@ -22,6 +22,8 @@ import type { VolumeRepositories } from "./volume_repositories.ts";
 
 /** Interval for checking which backups are due, milliseconds. */
 const POLL_MS = 5_000;
+/** Longest time for which a periodic backup waits for its volumes to be mounted, milliseconds. */
+const MOUNT_WAIT_MS = 120_000;
 
 /** A volume that is to be backed up. */
 export interface PlannedVolume {
@@ -330,6 +332,7 @@ export class Backups implements AsyncDisposable {
     const beganMs = nowMs();
     let ok = true;
     try {
+      await this.#awaitMounts(workload);
       await this.#backUpWithOthers(workload);
     } catch (error) {
       ok = error instanceof Superseded;
@@ -342,6 +345,21 @@ export class Backups implements AsyncDisposable {
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
     // A restore or a revocation since that backup has made another one due.
     if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
+  }
+
+  /**
+   * Waits up to {@linkcode MOUNT_WAIT_MS} until this node has mounted the mirrored volumes that are backed up with a workload. After a
+   * failover, the first service of an application can run before the volumes of the others are mounted.
+   */
+  async #awaitMounts(workload: Workload): Promise<void> {
+    const { manager, scopesOf } = this.#options;
+    for (let waitedMs = 0; waitedMs < MOUNT_WAIT_MS; waitedMs += POLL_MS) {
+      const names = new Set(scopesOf(workload).joint.volumes.map(({ name }) => name));
+      const isAwaited = ({ name, path, mirror }: NodeVolume) =>
+        names.has(name) && path === undefined && mirror !== undefined;
+      if (!(await manager.volumes()).some(isAwaited)) return;
+      await sleep(POLL_MS, this.#closing.signal);
+    }
   }
 
   /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */

@@ -32,7 +32,7 @@ import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
-import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
+import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring } from "./core/register.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { COVER_PREFIX } from "../../../runtime/covers/cover_store.ts";
@@ -342,7 +342,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const lost = holders.filter((holder) => holder.nodeId === nodeId && !names.has(holder.name));
     return [
       ...own.map((volume) => this.#listed(volume)),
-      ...lost.map(({ id, name, createdAtMs }) => ({ id, name, createdAtMs, workload: "", target: "" })),
+      ...lost.map(({ id, name, createdAtMs }) => {
+        // After a failover, the data is in this node's copy before the volume has a directory here.
+        const isImage = hasImage(copies.cluster.registers.records.get(id));
+        const mirror = isImage ? copies.mirrors?.status(name) : undefined;
+        return { id, name, createdAtMs, workload: "", target: "", ...mirror && { mirror } };
+      }),
     ];
   }
 

@@ -160,7 +160,9 @@ async function projectWith(plan: MessageInitShape<typeof PlanSchema>, topLevel: 
         },
       },
       volumes: { list: () => ({}) },
-      loss: { check: () => ({ findings: [{ status: "ok", text: "keeps serving if any one node dies" }] }) },
+      loss: {
+        check: () => ({ findings: [{ status: "ok", text: "would keep serving if any one node died" }] }),
+      },
     }),
   );
   const world = { env: { HOME: "/home/user" } }, file = `${dir}/compose.yaml`;

@@ -1,10 +1,10 @@
-import { type Finding, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { type Answers, type Finding, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { worstStatus } from "../../../agent/operations/loss/list/grouping.ts";
-import { adviceText, findingsText } from "../../output/findings.ts";
+import { adviceText, checkText } from "../../output/findings.ts";
 import { printable } from "../../output/mod.ts";
 import type { NotePrinter } from "../apps/notes.ts";
 
@@ -15,13 +15,15 @@ export async function check(
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
-  const { findings } = await api.client(LossService).check({ application, triesContainers: true })
+  const report = await api.client(LossService).check({ application, triesContainers: true })
     .catch(api.failure("Cannot check the cluster"));
+  const { findings } = report;
   const status = worstStatus(findings);
   if (options.json) {
-    await io.out(`${JSON.stringify({ status, findings: findings.map(findingJson) }, null, 2)}\n`);
+    const answers = report.answers && answersJson(report.answers);
+    await io.out(`${JSON.stringify({ status, answers, findings: findings.map(findingJson) }, null, 2)}\n`);
   } else {
-    await io.out(findingsText(findings, { isWhole: options.all === true }));
+    await io.out(checkText(report, { isWhole: options.all === true }));
   }
   return checkCode[status];
 }
@@ -59,6 +61,12 @@ export async function printForecast(
   }
 }
 
+function answersJson({ running, data, backup, backupAtMs }: Answers) {
+  const json = (answer: Answers["running"]) => ({ state: answer?.state, text: answer?.text });
+  const at = backupAtMs > 0 ? new Date(backupAtMs).toISOString() : undefined;
+  return { running: json(running), data: json(data), backup: { ...json(backup), at } };
+}
+
 function findingJson(finding: Finding) {
   const { status, topic, subject, text, remedy, commands, outcome, maxLossMs, cause } = finding;
   return {
@@ -67,6 +75,7 @@ function findingJson(finding: Finding) {
     subject,
     cause: cause || undefined,
     isForecast: finding.isForecast || undefined,
+    isNote: finding.isNote || undefined,
     outcome: outcome || undefined,
     maxLossSeconds: Math.ceil(Number(maxLossMs) / 1000) || undefined,
     text,

@@ -20,17 +20,28 @@ Deno.test("check exits as a monitoring plugin does, and shortens many similar li
     against({ loss: { check: () => ({ findings }) } }, ["check", ...args]);
   assert.deepEqual(await check([LOST, OK]), {
     code: 2,
-    out:
-      "CRITICAL: 1 critical, 0 warning, 1 ok\ncritical  application shop  bad. Remedy: act\nok        node n1           fine\n",
+    // An agent of 0.4.0 sends no answers.
+    out: [
+      "CRITICAL: Nothing has failed, but the cluster is not prepared for the loss of a node.",
+      "This agent is too old to report whether data was lost, or how old the last backup is.",
+      "",
+      "Forecast (critical): Application shop: bad.",
+      "  Fix: Act.",
+      "",
+      "Add --all to see forecasts and details.\n",
+    ].join("\n"),
     err: "",
   });
   assert.equal((await check([{ ...OK, status: "warning" }])).code, 1);
   assert.deepEqual(JSON.parse((await check([LOST], "--json")).out), { status: "critical", findings: [LOST] });
-  const many = Array.from({ length: 1_000 }, (_, at) => ({ ...OK, text: `fine ${at}` }));
+  const many = Array.from(
+    { length: 1_000 },
+    (_, at) => ({ ...OK, topic: "disk", status: "warning", text: `low ${at}` }),
+  );
   const { code, out } = await check(many);
-  assert.deepEqual([code, out.trimEnd().split("\n").length], [0, 12]);
-  assert.match(out, /and 990 more, which --all shows/);
-  assert.equal((await check(many, "--all")).out.trimEnd().split("\n").length, 1_001);
+  assert.deepEqual([code, out.match(/^Warning: /gm)!.length], [1, 10]);
+  assert.match(out, /Add --all to see 990 more/);
+  assert.equal((await check(many, "--all")).out.match(/^Warning: /gm)!.length, 1_000);
   assert.equal((await check([], "--wrong")).code, 3);
   assert.equal((await against({ loss: { check: undefined } }, ["check"])).code, 3);
 });
@@ -94,5 +105,5 @@ Deno.test("deploy prints the agent's warning, and what the death of a node would
     loss: { check: ({ application }) => ({ findings: application === "shop" ? [LOST] : [] }) },
   }, ["deploy", "-f", file, "-p", "shop"]);
   assert.equal(code, 0);
-  assert.match(err, /^warning: no majority\nwarning: bad. Remedy: act\n--verbose also shows .*\n$/);
+  assert.match(err, /^warning: no majority\nwarning: bad. Fix: act\n--verbose also shows .*\n$/);
 });

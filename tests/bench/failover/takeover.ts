@@ -66,7 +66,7 @@ export async function takeoverBench(): Promise<string> {
     await via.ok("uncordon", mirror.name);
     await until(
       "both can fail over",
-      async () => (await via.cli(["check", stateless])).out.includes("automatically"),
+      async () => (await via.cli(["check", "--all", stateless])).out.includes("automatically"),
     );
     await holder.killMachine();
     const runs = (id: string) => until("it runs again", () => mirror.workloadPids(id).length > 0);

@@ -55,7 +55,7 @@ export async function projectSteps(
     await until("it has the signal", async () => await ok("logs", "--tail", "1", "db") === "reloaded\n");
     await ok("stop");
     assert.match((await agent.cli([...file, "exec", "db", "true"])).err, /it is stopped/);
-    assert.match((await agent.cli(["check", "diary"])).out, /db loses data/);
+    assert.match((await agent.cli(["check", "diary"])).out, /db would lose data/);
     await ok("start");
     assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
   });

@@ -25,7 +25,7 @@ export const steps: Steps = async (test, trust) => {
       async () => /^Hello/.test(await inClient("timeout 5 wget -qO- tunnel-server:8080/?private-words")),
     );
   const isChecked = (line: RegExp) =>
-    cluster.until(`check prints ${line}`, async () => line.test((await n1.cli(["check"])).out));
+    cluster.until(`check prints ${line}`, async () => line.test((await n1.cli(["check", "--all"])).out));
 
   await test.step("captured traffic between the workloads of two nodes shows no payload", async () => {
     const file = `${n1.dir}/tunnel-packets`;
@@ -80,7 +80,7 @@ export const steps: Steps = async (test, trust) => {
   await test.step("members and check show a path's MTU and a blocked port", async () => {
     {
       await using _ = await withRule(n2, "udp dport 7947 ip length > 1400 drop");
-      await isChecked(/^ok +tunnel n1 +wireguard to n2, MTU 1312$/m);
+      await isChecked(/^Detail: Node n1: its tunnel works: wireguard to n2, MTU 1312\.$/m);
       assert.match(await n1.ok("members"), /^n2 .* wireguard, MTU 1312\nn3 .* wireguard, MTU 1420$/m);
       await cluster.until(
         "the route has it",
@@ -89,10 +89,10 @@ export const steps: Steps = async (test, trust) => {
     }
     {
       await using _ = await withRule(n2, "udp dport 7947 drop");
-      await isChecked(/^critical +tunnel n1 .* of n2: no answer on UDP port 7947/m);
+      await isChecked(/^Critical: Node n1: .* of n2: no answer on UDP port 7947/m);
       assert.match(await n1.ok("members"), /^n2 .* no answer on 7947\/udp$/m);
     }
-    await isChecked(/^ok +tunnel n1 +wireguard to n2\b.* n3, MTU 1420$/m);
+    await isChecked(/^Detail: Node n1: its tunnel works: wireguard to n2\b.* n3, MTU 1420\.$/m);
     await isServed();
   });
 
@@ -104,11 +104,11 @@ export const steps: Steps = async (test, trust) => {
     );
     const { code, out } = await scoped.cli(n1, "check", "tunnel-server");
     assert.equal(code, 2);
-    assert.match(out, /^critical +firewall n2 .* ask an operator/m);
+    assert.match(out, /^Critical: Node n2: its firewall .*\n {2}Fix: Ask an operator/m);
     assert.doesNotMatch(out, /inet filter/);
     const printed = await applyRemedies(n1, n2);
-    assert.match(printed, /^critical +firewall n2 +chain "forward" of nftables table "inet filter" drops/m);
-    assert.match(printed, /^critical +network n1 +the tunnel works, but .* those of n2\./m);
+    assert.match(printed, /^Critical: Node n2: chain "forward" of nftables table "inet filter" drops/m);
+    assert.match(printed, /^Critical: Node n1: the tunnel works, but .* those of n2\./m);
     await isServed();
     await assertClean(n1);
   });

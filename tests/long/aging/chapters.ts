@@ -160,7 +160,7 @@ async function fullDisk(site: Site): Promise<void> {
   await uploadUntil(0.92);
   await site.pass(1);
   const { remedy } = await site.told(RegExp(`^firing disk ${node.name}$`));
-  assert.match(remedy, /remove unused volumes/);
+  assert.match(remedy, /free up space on/);
   await site.pass(1);
   await agent.ok("remove", "--volumes", "uploads");
   await site.pass(1);

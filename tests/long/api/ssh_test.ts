@@ -90,7 +90,7 @@ Deno.test("a machine is added and used over ssh", async (t) => {
       );
     await until(
       "n2 can take over",
-      async () => /^ok +entry .* n1 holds it; n2 can/m.test((await n1.cli(["check"])).out),
+      async () => /^Detail: Ingress .* n1 holds it; n2 can/m.test((await n1.cli(["check", "--all"])).out),
     );
     assert.deepEqual(await having(), [true, false]);
     await n1.ok("cordon", "n1");

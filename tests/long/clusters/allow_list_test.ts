@@ -151,9 +151,9 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
       await untilLogged(NODES[index], machine === host ? VISITOR : STAND_IN_ADDRESS);
       await untilLogged(NODES_IPV6[index], STAND_IN_ADDRESS);
     }
-    const { out } = await n2.attempt("hypercore check");
-    assert.match(out, /^ok +visitors site +at port 80, IPv6 visitors lose their address/m);
-    assert.doesNotMatch(out, /^warning +visitors/m);
+    const { out } = await n2.attempt("hypercore check --all");
+    assert.match(out, /^Detail: "site": at port 80, .* addresses of IPv6 clients/m);
+    assert.doesNotMatch(out, /^Warning: .*: at port /m);
   };
 
   await next("Docker runs nginx on the first of three nodes", async () => {
@@ -208,7 +208,7 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
     await n1.run("hypercore node cordon n1");
     await untilLogged(ADDRESS, STAND_IN_ADDRESS);
     const warning =
-      /^warning +visitors site +at port 80, visitors lose .*make (\w+) its home with "([^"]+)"/m;
+      /^Warning: "site": at port 80, .* its clients.*\n.*make (\w+) its home node with "([^"]+)"/m;
     const [, node, remedy] = await until(
       "check warns",
       async () => warning.exec((await n2.attempt("hypercore check")).out),

@@ -133,9 +133,13 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.sees(new RegExp(`1 of 2 copies in sync[^]*${dead.name} unreachable`));
     await page.sees(new RegExp(`${dead.name} could not be asked[^]*db.1 ${heir.name}\\s+opened the ledger`));
     await accessible(page, "an application in trouble");
-    await view(page, "Cluster", /is down: [^\n]*1 service is switching[^]*the switch needs no help/);
+    await view(
+      page,
+      "Cluster",
+      /is down: [^\n]*1 service is failing over[^]*the failover, which is automatic/,
+    );
     // A forecast, which may have arrived by now, advises to "bring an unreachable one back".
-    assert.doesNotMatch(await page.text(), /"db" is down|unreachable(?! one back)/);
+    assert.doesNotMatch(await page.text(), /"db" is down|unreachable/);
     await n1.ok("exec", "ledger/db", "touch", "/tmp/up");
     await page.sees(
       /ledger_data has 1 of 2 copies[^]*Incidents[^]*ledger\/db\s+down for (?!.*so far)/,
@@ -228,7 +232,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   await step(t, "a token with a scope sees the troubles and the past of its applications only", async () => {
     await logIn(page, (await n1.ok("token", "create", "ci", "--role", "operate", "--scope", "notes")).trim());
     await page.click("Cluster");
-    await page.sees(/notes: its last update failed[^]*no service waits for it[^]*Failed update[^]*notes\/db/);
+    await page.sees(/notes: its last update failed[^]* is down\n[^]*Failed update[^]*notes\/db/);
     assert.doesNotMatch(await page.text(), /ledger|shop|printer|Cannot (show|answer)/);
     await page.click("notes");
     await page.sees(/Failed update[^]*No copy[^]*line \d+/);

@@ -93,7 +93,7 @@ Deno.test("a node with workloads restarts them in a new subnet", async (test) =>
     await until(
       "check says so",
       async () =>
-        /addresses n2 .*virtual addresses in 10\.9\.0\.0\/16, but node "n1"/.test(
+        /Warning: Node n2 .*virtual addresses in 10\.9\.0\.0\/16, but node "n1"/.test(
           (await n1.cli(["check"])).out,
         ),
     );
@@ -166,7 +166,7 @@ for (const tunnel of ["wireguard", "vxlan"]) {
       assert.match((await dryRun(13)).err, /only 12 of the 13 addresses .*--subnet-pool that is larger/);
       assert.match(
         (await n2.cli(["check"])).out,
-        /limit +cluster .*2 of its 2 \/28 subnets in 10\.1\.0\.0\/27/,
+        /Warning: The cluster: 2 of its 2 \/28 subnets in 10\.1\.0\.0\/27/,
       );
     });
     await step(test, "all workloads start again after a change of its first subnet", async () => {

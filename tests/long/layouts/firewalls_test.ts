@@ -135,9 +135,9 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
       const printed = await applyRemedies(isCutOff ? n2 : n1, n2);
       assert.match(
         printed,
-        new RegExp(`firewall n2 +chain "${hook}" of nftables table "inet filter" ${named.source}`),
+        new RegExp(`Node n2: chain "${hook}" of nftables table "inet filter" ${named.source}`),
       );
-      assert.doesNotMatch(printed, /firewall n[13]|provider's firewall$/m);
+      assert.doesNotMatch(printed, /as root on n[13]|provider's firewall\.$/m);
       await works();
       await firewall.reload();
       await works();
@@ -206,6 +206,6 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
   await row("a machine that has just died is not blamed on the network", async () => {
     await n3.host.run("ip", "link", "set", "eth0", "down");
     await n3.killMachine();
-    for (const line of await troublesOf(n1)) assert.match(line, /^port n3: it does not answer/);
+    for (const line of await troublesOf(n1)) assert.match(line, /^port n3: it does not respond/);
   });
 });

@@ -433,7 +433,7 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
   await scene.step(t, "a nearly full volume is reported until it has grown", async () => {
     await scene.sh("dd if=/dev/zero of=/data/big bs=4k count=$(($(stat -f -c %a /data) - 256)) conv=fsync");
     await prints(["volume", "list"], /notes: it is nearly full/);
-    await prints(["check"], /copies notes +it is nearly full/);
+    await prints(["check"], /Volume notes is nearly full/);
     await notes(n1, /it is nearly full/);
     await scene.set("--size", "64m");
     await prints(["volume", "list"], /^(?![^]*nearly full)NAME/);
@@ -446,7 +446,7 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
       'fallocate -l $(($(stat -f -c "%a * %S" "$0") - (45 << 20))) "$0/.filler"',
       disk,
     );
-    await prints(["check"], /disk n2 +\d % of its disk is free/);
+    await prints(["check"], /Node n2 .* disk space: \d % of its disk is free/);
     await n2.host.run("rm", `${disk}/.filler`);
   });
   await scene.step(t, "a shutdown is a switch, which the dashboard shows", async () => {
@@ -545,7 +545,7 @@ Deno.test("a volume without a size follows the room on its disks, and fills none
     await mirror.run();
     await cluster.until(
       "check asks for a decision",
-      async () => /needs room, so decide.*volume remove/.test((await n1.cli(["check", "--json"])).out),
+      async () => /needs free space, so choose.*volume remove/.test((await n1.cli(["check", "--json"])).out),
     );
     await lists(/too few other nodes can store a copy/);
     await scene.removeDiverged();
@@ -604,7 +604,7 @@ Deno.test("a microVM fails over with its mirrored volume", async (t) => {
     scene.via = mirror;
     await cluster.until(
       "it can fail over",
-      async () => (await mirror.cli(["check", "vm"])).out.includes("automatically"),
+      async () => (await mirror.cli(["check", "--all", "vm"])).out.includes("automatically"),
     );
     await holder.killMachine();
   });

@@ -70,7 +70,8 @@ Deno.test("a node recovers from faults of its proxy and its agent", async (t) =>
   });
 
   await t.step("check names a proxy that cannot be replaced, until it can", async () => {
-    const isNamed = async () => /^critical .* its proxy cannot start/m.test((await agent.cli(["check"])).out);
+    const isNamed = async () =>
+      /^Critical: .* its proxy cannot start/m.test((await agent.cli(["check"])).out);
     await Deno.writeTextFile(`${dir}/pivot_root`, "#!/bin/sh\nexit 1\n", { mode: 0o755 });
     Deno.kill((await agent.proxyPids())[0], "SIGKILL");
     await until(

@@ -38,8 +38,9 @@ Deno.test("only node lost restores a database, and the lost node then ends its o
 
   await cluster.until("check expects it to wait, and finds all ports open", async () => {
     const { out } = await n2.cli(["check"]);
-    return /^warning +workload .* if n1 dies, .* stays down .*--copies 2.*node lost/m.test(out) &&
-      !/^\w+ +port /m.test(out);
+    return /^Forecast \(warning\): Workload .* if n1 dies, .* would stay down .*\n.*--copies 2.*node lost/m
+      .test(out) &&
+      !/cannot be reached from|does not respond|cannot open host port/.test(out);
   });
   const [{ outcome, maxLossSeconds }] = JSON.parse((await n2.cli(["check", id, "--json"])).out).findings;
   assert.deepEqual([outcome, maxLossSeconds], ["waits", 3600]);

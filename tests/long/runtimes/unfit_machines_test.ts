@@ -46,7 +46,7 @@ Deno.test("a machine that cannot work is told why, and recovers after its repair
     assert.equal(await checkPrints(agent, /a trial container does not run \(.*out of order/), 2);
     assert.equal(await agent.isReady(), true);
     await Deno.remove(`${bin}/broken`);
-    await checkPrints(agent, /^WARNING: 0 critical/);
+    await checkPrints(agent, /^WARNING: /);
     await until(
       "nothing is left",
       async () => JSON.stringify(await agent.inventory()) === JSON.stringify(before),

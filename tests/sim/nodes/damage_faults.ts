@@ -46,7 +46,7 @@ export const OF_DAMAGE = {
       await damage(holder);
       const successor = await raiseError(world);
       assert(world.database.copies.length === mirrors.length, "it does not go on with one copy less");
-      assert.match((await successor.run("check --json")).out, /needs room, so decide/);
+      assert.match((await successor.run("check --json")).out, /needs free space, so choose/);
       await removeKeptCopies(world, [holder]);
     },
   },
@@ -75,7 +75,7 @@ export const OF_DAMAGE = {
       holder.start();
       await world.pass(2 * REACTION_MS);
       const advice = `volume set ${VOLUME} --min-copies 1`;
-      assert.match((await mirror.run("check --json")).out, RegExp(`needs room, so decide.*${advice}`));
+      assert.match((await mirror.run("check --json")).out, RegExp(`needs free space, so choose.*${advice}`));
       assert(await world.operate(mirror, advice), "the advice fails");
       world.database.minCopies = 1;
       await world.until("the database serves with one copy less", () => world.database.waitMs < NO_WAIT_MS);

@@ -82,7 +82,7 @@ export const OF_FITNESS = {
       mirror.runtimeCheck.failure = third.runtimeCheck.failure = NO_CGROUP;
       await world.pass(2 * UNFIT_MS);
       assert(world.database.copies.includes(mirror), "the data is not kept");
-      assert.match((await holder.run("check shop --json")).out, /stays down: no other node can run it/);
+      assert.match((await holder.run("check shop --json")).out, /would stay down: no other node can run it/);
       third.runtimeCheck.failure = undefined;
       await world.until("the fit machine has a copy", () => world.database.copies.includes(third));
     },

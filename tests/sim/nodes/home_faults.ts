@@ -66,7 +66,7 @@ export const OF_HOMES = {
       await world.pass(3.5 * failbackMs);
       assert.deepEqual([home.containers.failedStarts, host.containers.starts], [2, starts]);
       assert.match(
-        (await host.run("check site")).out,
+        (await host.run("check site --all")).out,
         /web.1 moves back to its home node .* lacks one of its sysctls/,
       );
       home.containers.failsStarts = false;
@@ -101,7 +101,7 @@ export const OF_HOMES = {
       assert(await world.operate(home, `move site/web --to ${mirror.name}`), "the move fails");
       await world.pass(failbackMs + 30_000);
       assert.equal(siteHost(world).name, mirror.name);
-      const [, advice] = /"hypercore (move .*?)"/.exec((await mirror.run("check site")).out)!;
+      const [, advice] = /"hypercore (move .*?)"/.exec((await mirror.run("check site --all")).out)!;
       assert(await world.operate(mirror, advice), "the advised move fails");
       assert.equal(siteHost(world).name, home.name);
     },
@@ -114,7 +114,7 @@ export const OF_HOMES = {
       assert(!world.machines.some(({ containers }) => containers.runs("web")), "it runs on another machine");
       await world.until("it runs again", () => home.containers.runs("web"));
       await world.pass(FAILOVER_MS);
-      assert.match((await mirror.run("check site")).out, /stays on n\d, because it uses host-gateway/);
+      assert.match((await mirror.run("check site --all")).out, /stays on n\d, because it uses host-gateway/);
     },
   },
   "the home fails twice": {
@@ -158,7 +158,7 @@ export const OF_HOMES = {
       assert(await world.move(mirror, third), "the move fails");
       await staysAway(world, { home: holder, waitMs: failbackMs + 30_000 });
       assert(world.database.copies.includes(holder), "the home has lost its copy");
-      const [, advice] = /"hypercore (move .*?)"/.exec((await third.run("check shop")).out)!;
+      const [, advice] = /"hypercore (move .*?)"/.exec((await third.run("check shop --all")).out)!;
       assert(await world.operate(third, advice), "the advised move fails");
     },
   },
@@ -173,7 +173,7 @@ export const OF_HOMES = {
       await makeHome(world, third);
       holder.start();
       await staysAway(world, { home: holder, waitMs: failbackMs + 60_000 });
-      assert.match((await holder.run("check shop")).out, /no longer its home.*checkout shop/);
+      assert.match((await holder.run("check shop --all")).out, /no longer its home.*checkout shop/);
     },
   },
   "the home of a stopped database dies, and a mirror becomes the home": idleHomeDies("stop", "mirror"),

@@ -113,7 +113,7 @@ async function welcomeBack(world: World, { away, ms }: { away: Machine; ms: numb
 }
 
 async function lacksMajority(machine: Machine): Promise<boolean> {
-  return /^critical +majority/m.test((await machine.run("check")).out);
+  return /^Critical: The cluster has no majority/m.test((await machine.run("check")).out);
 }
 
 async function operate(world: World, machine: Machine, line: string): Promise<void> {

@@ -4,19 +4,14 @@
  * @module
  */
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { setAsideFrom } from "../../../../runtime/volumes/names.ts";
+import { isNamedAfter, setAsideFrom } from "../../../../runtime/volumes/names.ts";
 import { backupAnswer, type BackupState } from "./backup_answer.ts";
 import { dataAnswer, type DataState } from "./data_answer.ts";
 import { ownerOf } from "./findings.ts";
-import type { Outage, Owner } from "./outage.ts";
+import type { Answer, Knowledge } from "./knowledge.ts";
+import type { Owner } from "./outage.ts";
 import { runningAnswer, type RunningState } from "./running_answer.ts";
 import type { Snapshot } from "./snapshot.ts";
-
-/** An answer as a code for programs, and as one or more complete sentences. */
-export interface Answer<State> {
-  state: State;
-  text: string;
-}
 
 /** See the message `Answers`. */
 export interface Answers {
@@ -33,20 +28,12 @@ export interface AllAnswers {
   applications: Record<string, Answers>;
 }
 
-/** What a node knows. `Snapshots.addBackups` and the probes of a check make the answers more exact, but are not required. */
-export interface Knowledge {
-  snapshot: Snapshot;
-  applications: readonly AppState[];
-  /** Without it, a service that is failing over counts as down. */
-  outage?: Outage;
-}
-
 /** Answers the three questions for everything in `knowledge`. */
 export function answersOf(knowledge: Knowledge): Answers {
   const { atMs, ...backup } = backupAnswer(knowledge.snapshot);
   return {
     running: runningAnswer(knowledge),
-    data: dataAnswer(knowledge.snapshot),
+    data: dataAnswer(knowledge),
     backup,
     backupAtMs: atMs,
   };
@@ -72,7 +59,8 @@ export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => bo
 }
 
 /** Returns a function that reduces `knowledge` to some applications and workloads, their volumes, and the data set aside from those. */
-function narrower({ snapshot, outage }: Knowledge) {
+function narrower({ snapshot, outage, findings = [] }: Knowledge) {
+  const missing = findings.filter(({ topic }) => topic === "missing");
   const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
   return (applications: readonly AppState[], workloads: Snapshot["workloads"]): Knowledge => {
     const used = workloads.flatMap(({ volumes }) => volumes);
@@ -82,6 +70,14 @@ function narrower({ snapshot, outage }: Knowledge) {
       ...applications.flatMap(({ services }) => services).flatMap(({ volumes }) => Object.keys(volumes)),
     ];
     const volumes = [...new Set([...used, ...names.flatMap((name) => byOrigin.get(name) ?? [])])];
-    return { snapshot: { ...snapshot, workloads, volumes }, applications, outage };
+    const discarded = snapshot.discarded?.filter(({ name }) =>
+      names.includes(name) || applications.some((each) => isNamedAfter(each.name, name))
+    );
+    return {
+      snapshot: { ...snapshot, workloads, volumes, discarded },
+      applications,
+      outage,
+      findings: missing,
+    };
   };
 }

@@ -1,6 +1,6 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { writtenFolders } from "../../../spec/folders.ts";
-import type { Answer } from "./answers.ts";
+import type { Answer } from "./knowledge.ts";
 import { lateBackups, ownerOf } from "./findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
 
@@ -60,8 +60,9 @@ function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
   const [oldest] = saved;
   const age = ageText(nowMs - oldest.atMs);
   if (saved.every(({ atMs }) => ageText(nowMs - atMs) === age)) return `The last backup is ${age} old.`;
-  const others = saved.some(({ owner }) => owner !== oldest.owner) ? "; no other is older" : "";
-  return `The last backup of ${oldest.owner} is ${age} old${others}.`;
+  const behind = saved.filter(({ atMs }) => ageText(nowMs - atMs) === age).map(({ owner }) => owner);
+  const others = saved.some(({ owner }) => !behind.includes(owner)) ? ", and the others are newer" : "";
+  return `The last backup of ${someOf(behind)} is ${age} old${others}.`;
 }
 
 /** Returns a function that reports whether the owner of some data also has data with scheduled backups. */

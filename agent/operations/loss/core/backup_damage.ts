@@ -22,7 +22,7 @@ export function damagedBackups(snapshot: Snapshot): Finding[] {
       return {
         ...line,
         text: `its backups on ${failed.node} may be damaged, and cannot be repaired: ${failed.problem}`,
-        remedy: `remove the cause, and wait an hour for the next attempt; ${last}`,
+        remedy: `correct the cause, and wait an hour for the next repair; ${last}`,
       };
     }
     const nodes = someOf(damages.map(({ node }) => node));

@@ -34,5 +34,5 @@ Deno.test("lost backups are reported for a week, and while no newer one is intac
 
 Deno.test("no remedy deletes the backups that another node has intact", () => {
   assert.match(reportOf({ problem: "no room" }, 0), /volume remove --backups pg/);
-  assert.match(reportOf({ problem: "no room" }, 0, ["n3"]), /next attempt; it also has backups on n3$/);
+  assert.match(reportOf({ problem: "no room" }, 0, ["n3"]), /next repair; it also has backups on n3$/);
 });

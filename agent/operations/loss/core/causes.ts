@@ -25,7 +25,8 @@ export function withCauses(
       return key === undefined ? [] : [[id, key] as const];
     }),
   );
-  if (failures.size === 0) return [...findings];
+  const fullDisks = fullDisksOf(findings, snapshot);
+  if (failures.size + fullDisks.size === 0) return [...findings];
   const services = new Map(applications.map(({ name, services }) => [name, services]));
   const byOwner = Map.groupBy(snapshot.workloads, (each) => Object.values(ownerOf(each)).join(" "));
   const causesOfOutage = ({ topic, subject }: Finding) => {
@@ -53,9 +54,24 @@ export function withCauses(
     const { topic, subject, outcome, status } = finding;
     const blamed = topic === "replicas" ? causesOfShortage(finding) : finding.blamed ?? [];
     const ids = status === "ok" ? [] : outcome === "down" ? causesOfOutage(finding) : blamed;
-    const cause = ids.map((id) => failures.get(id)).find((key) => key !== undefined);
+    const cause = ids.map((id) => fullDisks.get(id) ?? failures.get(id)).find((key) => key !== undefined);
     return cause === undefined || cause === `${topic} ${subject}` ? finding : { ...finding, cause };
   });
+}
+
+/** Returns the topic and subject of the finding about each full disk, by the id of its node. Freeing space also ends the condition "disk". */
+function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
+  const full = findings.filter(({ topic, status }) =>
+    ["disk", "inodes"].includes(topic) && status === "critical"
+  );
+  const topics = new Map(full.map(({ topic, subject }) => [subject, topic]));
+  return new Map(
+    nodes.values()
+      .filter(({ name, life, conditions = [] }) =>
+        life === "live" && topics.has(name) && conditions.every((each) => each === "disk")
+      )
+      .map(({ id, name }) => [id, `${topics.get(name)} ${name}`]),
+  );
 }
 
 /** Returns the ids of the nodes without which a workload cannot serve now. */

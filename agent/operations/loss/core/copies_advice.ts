@@ -18,5 +18,5 @@ export function copiesAdvice({ nodes }: Snapshot, workloads: readonly WorkloadIn
   );
   return able.length < MIN_NODES
     ? undefined
-    : `to mirror its data, run "hypercore up --copies 2" in the project's folder`;
+    : `to mirror its data, run "hypercore up --copies 2" in the project's directory`;
 }

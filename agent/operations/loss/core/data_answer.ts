@@ -2,8 +2,9 @@ import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { writtenFolders } from "../../../spec/folders.ts";
-import type { Answer } from "./answers.ts";
-import { liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
+import type { Answer, Knowledge } from "./knowledge.ts";
+import { LOSS_REPORTED_MS } from "./backup_damage.ts";
+import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
 
 export type DataState = "intact" | "lost" | "restored" | "unknown";
 
@@ -24,14 +25,22 @@ interface Doubt {
 }
 
 /** Answers "Was data lost?". The state is `intact` only if a live node has every synced write of every volume. */
-export function dataAnswer(snapshot: Snapshot): Answer<DataState> {
+export function dataAnswer({ snapshot, findings = [] }: Knowledge): Answer<DataState> {
+  const missing = new Set(findings.filter(({ topic }) => topic === "missing").map(({ subject }) => subject));
+  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
+  // No service depends on the data that a restore has replaced.
+  const current = snapshot.volumes.filter((volume) => used.has(volume) || !isReplacedData(volume));
   const doubts = [
-    ...snapshot.volumes.flatMap((volume) => doubtAbout(volume, snapshot) ?? []),
+    ...discardedVolumes(snapshot),
+    ...current.flatMap((volume) => doubtAbout(volume, { snapshot, missing }) ?? []),
     ...unreachablePaths(snapshot),
   ];
   const sentences = VERDICTS.flatMap(([state, verdict]) => {
     const alike = Map.groupBy(doubts.filter((each) => each.state === state), ({ text }) => text(""));
-    const reasons = Array.from(alike.values(), (like) => like[0].text(someOf(like.map(({ name }) => name))));
+    const reasons = Array.from(alike.values(), (like) => {
+      const names = new Set(like.map(({ name }) => name));
+      return like[0].text(`${names.size > 1 ? "each of " : ""}${someOf(names)}`);
+    });
     const more = reasons.length > MAX_REASONS ? ["more volumes are affected"] : [];
     const text = `${verdict}: ${[...reasons.slice(0, MAX_REASONS), ...more].join("; ")}.`;
     return reasons.length === 0 ? [] : { state, text };
@@ -52,7 +61,10 @@ export function dataAnswer(snapshot: Snapshot): Answer<DataState> {
   return { state: "intact", text };
 }
 
-function doubtAbout(volume: VolumeInfo, snapshot: Snapshot): Doubt | undefined {
+function doubtAbout(
+  volume: VolumeInfo,
+  { snapshot, missing }: { snapshot: Snapshot; missing: ReadonlySet<string> },
+): Doubt | undefined {
   const { register } = volume;
   const { name, holder, restoredAtMs, mirroring } = register;
   const node = nodeName(snapshot, holder);
@@ -60,14 +72,20 @@ function doubtAbout(volume: VolumeInfo, snapshot: Snapshot): Doubt | undefined {
   if (register.copyId === "") {
     return doubt("lost", (names) => `the current copy of ${names} was on ${node}, which was declared lost`);
   }
+  if (missing.has(name)) return doubt("lost", (names) => `the data of ${names} is missing on ${node}`);
   if (restoredAtMs > 0) {
     const age = ageText(snapshot.nowMs - restoredAtMs);
     return hasReplacedData(volume, snapshot)
       ? doubt(
         "restored",
-        (names) => `${names} went back to the state of ${age} ago, and the newer data is set aside`,
+        (names) =>
+          `${names} was restored to its state of ${age} ago, and the newer data is kept in another volume`,
       )
-      : doubt("lost", (names) => `${names} went back to the state of ${age} ago, without the later writes`);
+      : doubt(
+        "lost",
+        (names) =>
+          `${names} was restored to its state of ${age} ago, and the writes between then and the restore are gone`,
+      );
   }
   if (divergedFrom(name) !== undefined) {
     return doubt("unknown", (names) => `some writes may exist only in the set-aside copy ${names}`);
@@ -82,8 +100,19 @@ function doubtAbout(volume: VolumeInfo, snapshot: Snapshot): Doubt | undefined {
   }
 }
 
+function discardedVolumes({ discarded = [], nowMs }: Snapshot): Doubt[] {
+  return discarded.map(({ name, discardedAtMs = 0 }) => ({ name, ageMs: nowMs - discardedAtMs }))
+    .filter(({ ageMs }) => ageMs < LOSS_REPORTED_MS)
+    .map(({ name, ageMs }) => ({
+      state: "lost",
+      name,
+      text: (names) =>
+        `${names} had no other copy and no backup when its node was declared lost, ${ageText(ageMs)} ago`,
+    }));
+}
+
 /** Reports whether the data that a restore has replaced still exists as another volume. */
-export function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boolean {
+function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boolean {
   const { name, restoredAtMs, replacedUntilMs } = register;
   const sinceMs = Math.max(restoredAtMs, replacedUntilMs);
   return volumes.some((other) => isNameWithTime(other.register.name, { name, sinceMs }));

@@ -35,7 +35,7 @@ export function degradedFindings(applications: readonly AppState[]): Finding[] {
     }
     if (problem !== "") {
       const text = `its last update failed: ${problem}`;
-      const remedy = `correct that and deploy again; revision ${revision} stays in place until then`;
+      const remedy = `correct the cause and deploy again; revision ${revision} keeps running until then`;
       found.push({ status: "warning", topic: "rollout", subject, text, remedy });
     }
     return found;
@@ -69,7 +69,7 @@ function ofApplication(application: AppState): Finding[] {
     return [{
       ...line,
       text: `its first deploy has failed: ${problem}`,
-      remedy: "correct that and deploy it again, or remove it",
+      remedy: "correct the cause and deploy again, or remove the application",
     }];
   }
   const sentences = troubles.filter((text) => isAboutDownService(text, application));
@@ -84,10 +84,10 @@ function wordingOf(name: string, sentences: readonly string[]): Pick<Finding, "t
   const causes = mergeSentences(sentences);
   const reasons = new Set(sentences.map((text) => withoutVolumes(text.replace(/^\S+ /, ""))));
   const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
-  const remedy = `see "hypercore apps ${name}" and "hypercore logs ${name}"`;
+  const remedy = `look for the cause with "hypercore apps ${name}" and "hypercore logs ${name}"`;
   const summary = {
     text: `it has a service that ${[...reasons].slice(0, MAX_CAUSES).join("; or ")}`,
-    remedy: `see "hypercore apps APP" and "hypercore logs APP"`,
+    remedy: `look for the cause with "hypercore apps APP" and "hypercore logs APP"`,
   };
   return { text: causes.slice(0, MAX_CAUSES).join("; ") + more, remedy, summary };
 }
@@ -96,7 +96,7 @@ function ofWorkload(instance: ListedInstance): Finding[] {
   if (!instance.isLive || !shouldServe(instance)) return [];
   if (isKnownToServe(instance) && !failsToWake(instance.workload)) return [];
   const subject = instance.workload.sourceRequest!.name || instance.workload.id;
-  const remedy = `see "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
+  const remedy = `look for the cause with "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
   if (isOnlyUnhealthy(instance)) {
     return [{
       ...UNHEALTHY,

@@ -81,8 +81,8 @@ function electionFinding(
       status: holder === undefined || holder.problem !== undefined ? "critical" : "warning",
       text: state + reasons.slice(0, 3).join(""),
       remedy: failing.length === 0
-        ? "a node needs a majority of the members for that; start the missing ones"
-        : `correct ${isCommand ? "the program or its credentials" : "that"}; the agents keep trying`,
+        ? "start the nodes that are down, because a node takes over only while it reaches a majority"
+        : `correct ${isCommand ? "the program or its credentials" : "the cause"}; the agents keep trying`,
     };
   }
   const standby = live.filter((each) => each !== holder && each.fitness > FITNESS.unfit).map(({ name }) =>
@@ -99,7 +99,7 @@ function electionFinding(
     isForecast: true,
     text: `${state}, and no other node can take over`,
     remedy: absent.length > 0
-      ? `bring back ${someOf(absent)}`
+      ? `start or repair ${someOf(absent)}`
       : `run "hypercore install ${flag}" on the other nodes`,
   };
 }
@@ -154,9 +154,9 @@ function domainFindings(
     return [{
       ...line,
       status: "warning",
-      text: `it leads only to ${only.name} (${
+      text: `it resolves only to ${only.name} (${
         addresses.join(", ")
-      }), so clients cannot reach it if that machine dies`,
+      }), so clients could not reach it if that machine died`,
       remedy: sameVersion.length > 0
         ? `point it at the floating address ${sameVersion[0]}`
         : "point it at a --floating-address or a load balancer, or let an --entry-command change its records",

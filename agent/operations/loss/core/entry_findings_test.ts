@@ -68,7 +68,7 @@ Deno.test("check warns of a domain that leads to only one of several machines", 
   const warning = (nodes: Record<string, Standing>[], ipv4: string[], ipv6: string[] = []) =>
     lines(nodes, [{ domain: "shop.test", ipv4, ipv6 }]).find((line) => line.includes("shop.test"));
   const floating = [{ [FLOATING]: HOLDER }, { [FLOATING]: STANDBY }];
-  assert.match(warning([{}, {}], ["10.0.0.2"])!, /^warning shop.test: it leads only to n2 \(10.0.0.2\)/);
+  assert.match(warning([{}, {}], ["10.0.0.2"])!, /^warning shop.test: it resolves only to n2 \(10.0.0.2\)/);
   assert.match(warning(floating, ["10.0.0.1"])!, /point it at the floating address 10.0.0.100$/);
   assert.match(
     warning(floating, [FLOATING], ["2001:db8::1"])!,

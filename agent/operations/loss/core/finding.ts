@@ -11,6 +11,8 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   aspect?: string;
   /** Set if it says what a failure would cost, and not what is wrong now. */
   isForecast?: boolean;
+  /** Set if the owner should know of it although its status is `ok`. */
+  isNote?: boolean;
   /** Time of the probes that have revealed it, milliseconds since the epoch; absent if it is of this moment. */
   probedAtMs?: number;
   commands?: string[];

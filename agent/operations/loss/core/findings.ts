@@ -1,5 +1,6 @@
 import { divergedFrom, divergedName } from "../../../../runtime/volumes/names.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
+import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { isRefused } from "../../../cluster/state/core/tags.ts";
@@ -27,6 +28,7 @@ import {
   backupTimes,
   durationText,
   isLiveVoter,
+  isReplacedData,
   liveMirrors,
   type NodeInfo,
   nodeName,
@@ -40,12 +42,17 @@ import { conditionRemedy, conditionText } from "../../../cluster/state/core/live
 import { UPGRADE_RESTIC } from "../../../storage/backups/restic_version.ts";
 
 const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
-const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
+const LABELS = {
+  serves: "would keep serving",
+  returns: "would restart automatically",
+  waits: "would stay down",
+  lost: "would lose their data",
+};
 const RISKS = {
-  serves: "keeps serving if any one node dies",
-  returns: "returns automatically if its node dies",
-  waits: "stays down if a node dies",
-  lost: "loses data if its node dies",
+  serves: "would keep serving if any one node died",
+  returns: "would restart automatically if its node died",
+  waits: "would stay down if a node died",
+  lost: "would lose data if its node died",
 };
 /** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
 const MAX_CLOCK_OFFSET_MS = 2_000;
@@ -60,7 +67,7 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
       ...line,
       status: "ok",
       outcome: "serves",
-      text: "if it dies, no workload is affected",
+      text: "if it dies, no workload would be affected",
       remedy: "",
     };
   }
@@ -77,7 +84,7 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
     outcome,
     maxLossMs: maxLossOf(worst),
     text: `if it dies, these ${parts.join("; these ")}`,
-    remedy: remedy === undefined ? "" : `${workload.name}: ${remedy}`,
+    remedy: remedy === undefined ? "" : `for ${workload.name}, ${remedy}`,
     blamed: blamedFor(worst),
   };
 }
@@ -154,14 +161,12 @@ function downOf(
   const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
     ? "may be down"
     : "down now";
-  const remedy = home === undefined
-    ? `see "hypercore events"`
-    : `bring ${home} back; if it does not return, ${adviseNodeLost(home)}`;
+  const remedy = home === undefined ? `look for the cause with "hypercore events"` : restartAdvice(home);
   return {
     status: "critical",
     outcome: "down",
     text: `${verdict}: ${someOf(down.map(shortName))}${
-      home === undefined ? "" : `, without ${someOf(homes)}`
+      home === undefined ? "" : `, waiting for ${someOf(homes)}`
     }`,
     remedy,
     summary: { text: verdict === "down now" ? "it is down now" : "it may be down", remedy },
@@ -185,21 +190,21 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   const named = worst.filter((fate) => fate.reason === reason);
   const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
   const services = new Set(named.map(({ workload }) => shortName(workload)));
-  const [who, s] = [someOf(services), services.size === 1 ? "s" : ""];
+  const who = someOf(services);
   const cause = `if ${nodes.size === 1 ? "" : "one of "}${someOf(nodes)} dies`;
   const others = worst.map(({ workload }) => shortName(workload)).filter((name) => !services.has(name));
   const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
-  if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
-  if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
-  if (lacksFiles) return `${cause}, ${who} may return without some files: ${why}`;
-  if (reason !== undefined) return `${cause}, ${who} return${s} only if a download succeeds: ${reason}`;
-  return `${cause}, ${who} return${s} automatically`;
+  if (outcome === "lost") return `${cause}, ${who} would lose data: ${why}`;
+  if (outcome === "waits") return `${cause}, ${who} would stay down${lossText(named)}: ${why}`;
+  if (lacksFiles) return `${cause}, ${who} might restart without some files: ${why}`;
+  if (reason !== undefined) return `${cause}, ${who} would restart only if a download succeeds: ${reason}`;
+  return `${cause}, ${who} would restart automatically`;
 }
 
 /** Like {@linkcode fateText}, in words that are the same for all applications with this fate. */
 function fateSummary(worst: readonly Fate[]): string {
   const { outcome = "serves", reason } = worst.at(0) ?? {};
-  const loss = maxLossOf(worst) > 0 ? " (a restore loses the changes since its last backup)" : "";
+  const loss = maxLossOf(worst) > 0 ? " (restoring a backup would lose the later writes)" : "";
   const why = reason === undefined
     ? ""
     : `${outcome === "returns" ? ", but" : ":"} ${withoutVolumes(reason)}`;
@@ -213,7 +218,7 @@ function blamedFor([first, ...others]: readonly Fate[]): string[] {
 
 function lossText(fates: readonly Fate[]): string {
   const ms = maxLossOf(fates);
-  return ms === 0 ? "" : ` (a restore loses at most ${durationText(ms)})`;
+  return ms === 0 ? "" : ` (restoring a backup loses at most ${durationText(ms)} of writes)`;
 }
 
 function maxLossOf(fates: readonly Fate[]): number {
@@ -243,6 +248,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...majority(snapshot),
     ...snapshot.nodes.values().flatMap(conditionFindings),
     ...unreachableNodes(snapshot),
+    ...revokedNodes(snapshot),
     ...live.flatMap(ownProblems),
     ...diskFindings(snapshot),
     ...limitFindings(live),
@@ -256,21 +262,24 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
   ];
 }
 
-function majority({ headcount }: Snapshot): Finding[] {
+function majority({ headcount, nodes }: Snapshot): Finding[] {
   const { alive, known } = headcount;
   const survivesFailure = (members: number) => isMajority({ alive: alive - 1, known: members });
   const isEndangered = survivesFailure(alive) && !survivesFailure(known);
   const isLost = !isMajority(headcount);
   if (!isLost && !isEndangered) return [];
-  const danger =
-    "; the others still count, so one more failure ends the majority, and with it failovers and schedules";
+  const reach = `this node reaches only ${alive} of ${known} nodes`;
+  const unreachable = [...nodes.values()].filter(({ life }) => life === "unreachable");
   return [{
     status: isLost ? "critical" : "warning",
     topic: "majority",
     isForecast: !isLost,
     subject: "cluster",
-    text: `only ${alive} of ${known} members can be reached from this node${isLost ? "" : danger}`,
-    remedy: `bring the others back; for those that do not return, ${adviseNodeLost()}`,
+    text: isLost
+      ? `it has no majority: ${reach}, so failovers and scheduled jobs are paused`
+      : `if another node dies, failovers and scheduled jobs would stop for lack of a majority: ${reach}`,
+    remedy: `start or reconnect the other nodes. For each node that is gone for good, ${adviseNodeLost()}`,
+    blamed: isLost ? [] : unreachable.map(({ id }) => id),
   }];
 }
 
@@ -287,9 +296,7 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
       left: "its agent is stopped",
       revoked: "it was revoked",
     };
-    const remedy = `${life === "revoked" ? "" : "bring it back; if it does not return, "}${
-      adviseNodeLost(name)
-    }`;
+    const remedy = life === "revoked" ? adviseNodeLost(name) : restartAdvice(name);
     return [{
       status: names.length > 0 ? "critical" : "warning",
       topic: "unreachable",
@@ -302,26 +309,59 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   });
 }
 
-function conditionFindings({ name: subject, conditions = [] }: NodeInfo): Finding[] {
+function restartAdvice(node: string): string {
+  return `start or reconnect ${node}. If ${node} is gone for good, ${adviseNodeLost(node)}`;
+}
+
+/** Returns a note for each former member that nothing waits for, unless a new member has taken its name. */
+function revokedNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
+  const needed = new Set([
+    ...volumes.map(({ register }) => register.holder),
+    ...workloads.map(({ nodeId }) => nodeId),
+  ]);
+  const namesakes = Map.groupBy(nodes.values(), ({ name }) => name);
+  return [...namesakes].filter(([, same]) =>
+    same.every(({ id, life }) => life === "revoked" && !needed.has(id))
+  )
+    .map(([subject]) => ({
+      status: "ok",
+      isNote: true,
+      topic: "revoked",
+      subject,
+      text: "it was declared lost or removed, and is no longer a member",
+      remedy: "",
+    }));
+}
+
+function conditionFindings({ id, name: subject, conditions = [] }: NodeInfo): Finding[] {
   const text = conditionText(conditions);
   if (text === undefined) return [];
-  return [{ status: "critical", topic: "condition", subject, text, remedy: conditionRemedy(conditions) }];
+  return [{
+    status: "critical",
+    topic: "condition",
+    subject,
+    text,
+    remedy: conditionRemedy(conditions),
+    blamed: [id],
+  }];
 }
 
 function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure }: NodeInfo): Finding[] {
   if (isRefused({ tags })) {
-    const text = "its agent speaks another protocol and is refused; applications do not change while it runs";
+    const text =
+      "its agent has an incompatible version: no application can be deployed or changed while that agent runs";
     const remedy = "stop that agent, and give all nodes the same version";
     return [{ status: "critical", topic: "version", subject, text, remedy }];
   }
   const found: Finding[] = [];
   if (probeFailure !== undefined) {
-    const remedy = "see whether it runs, read its log, and open its cluster port for TCP";
+    const remedy =
+      `make sure that the agent on ${subject} is running, read its log, and open its cluster port for TCP`;
     found.push({
       status: "warning",
       topic: "port",
       subject,
-      text: `it does not answer: ${probeFailure}`,
+      text: `it does not respond: ${probeFailure}`,
       remedy,
       blamed: [id],
     });
@@ -329,8 +369,10 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   if (probe === undefined) return found;
   if (probe.refusal !== "") {
     const remedy = `see "hypercore node info" on ${subject}`;
-    const blamed = conditions?.some((each) => each !== "network") ? [id] : [];
-    found.push({ status: "critical", topic: "runtime", subject, text: probe.refusal, remedy, blamed });
+    // A bad link does not keep a node from starting containers, but other conditions and a full disk do.
+    const blamed = conditions?.join() === "network" ? [] : [id];
+    const text = `it accepts no new workloads: ${probe.refusal.replace(/^Cannot [^:]+: /, "")}`;
+    found.push({ status: "critical", topic: "runtime", subject, text, remedy, blamed });
   } else if (probe.trialFailure !== "") {
     found.push({ status: "critical", topic: "runtime", subject, text: probe.trialFailure, remedy: "" });
   }
@@ -344,7 +386,8 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
     found.push({ status: "warning", topic: "programs", subject, text, remedy });
   }
   for (const failure of new Set(probe.portFailures)) {
-    const remedy = `the agent opens it within a minute once it is free on ${subject}`;
+    const remedy =
+      `stop the program that uses this port on ${subject}; the agent then opens the port within a minute`;
     found.push({
       status: "warning",
       topic: "port",
@@ -389,7 +432,7 @@ function versions(live: readonly NodeInfo[]): Finding[] {
     topic: "version",
     subject: "cluster",
     text,
-    remedy: 'upgrade the older ones with "hypercore upgrade --all"',
+    remedy: 'upgrade the older agents with "hypercore upgrade --all"',
   }];
 }
 
@@ -404,25 +447,40 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
     const ageMs = nowMs - Number(state.backupAtMs || state.createdAtMs);
     if (ageMs <= LATE_INTERVALS * everyMs && state.backupProblem === "") return [];
     const age = state.backupAtMs === 0n
-      ? "it has no backup"
-      : `its newest backup is ${durationText(ageMs)} old`;
+      ? "there is no backup yet"
+      : `the last backup is ${ageText(ageMs)} old`;
+    const lateness = `${age}, and one is due every ${durationText(everyMs)}`;
+    const command = backupCommand(request, volumes[0].register.name);
     return [{
       status: "warning",
       topic: "backup",
       subject: name,
-      text: `${age}, and one is due every ${durationText(everyMs)}${
-        state.backupProblem && `: ${state.backupProblem}`
-      }`,
-      remedy: `remove the cause, and run "${backupCommand(request, volumes[0].register.name)}"`,
+      text: backupText(lateness, { problem: state.backupProblem }),
+      remedy: backupRemedy(`"${command}"`, state.backupProblem),
       summary: {
         text: backupSummary(state.backupProblem),
-        remedy: `remove the cause, and run "hypercore backup APP" or "hypercore volume backup VOLUME"`,
+        remedy: backupRemedy(
+          `"hypercore backup APP" or "hypercore volume backup VOLUME"`,
+          state.backupProblem,
+        ),
       },
       blamed: [...nodes.values()].filter(({ name }) => state.backupProblem.includes(`"${name}"`)).map((
         { id },
       ) => id),
     }];
   });
+}
+
+function backupText(lateness: string, { problem, where = "" }: { problem: string; where?: string }): string {
+  return problem === ""
+    ? `it has no recent backup${where}: ${lateness}`
+    : `it cannot be backed up${where}: ${lateness}. The error is: ${problem}`;
+}
+
+function backupRemedy(command: string, problem: string): string {
+  return problem === ""
+    ? `run ${command}, which makes a backup now or shows why it cannot`
+    : `correct the cause of that error, and then run ${command} to try again`;
 }
 
 /** Says that a backup is late or, with a `problem`, fails. The words are the same for all workloads and volumes with that cause. */
@@ -439,13 +497,13 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   const { completeAtMs, everyMs, problem } = offsite;
   const age = completeAtMs === undefined
     ? "no offsite backup is complete"
-    : `the newest complete offsite backup is ${durationText(nowMs - completeAtMs)} old`;
+    : `the last complete offsite backup is ${ageText(nowMs - completeAtMs)} old`;
   return [{
     status: "warning",
     topic: "offsite",
     subject: "cluster",
-    text: `${age}, and one is due every ${durationText(everyMs)}${problem && `: ${problem}`}`,
-    remedy: `remove the cause, and run "hypercore backup offsite backup"`,
+    text: backupText(`${age}, and one is due every ${durationText(everyMs)}`, { problem, where: " offsite" }),
+    remedy: backupRemedy(`"hypercore backup offsite backup"`, problem),
   }];
 }
 
@@ -463,9 +521,9 @@ function roomDecision({ volumes, nodes }: Snapshot, register: Register): string 
   if (kept === undefined) return undefined;
   // Nobody can check the data of a volume that is not mounted.
   const last = copies.length < minCopiesOf(register)
-    ? `go on without it with "hypercore volume set ${register.name} --min-copies ${copies.length}"`
+    ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
     : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
-  return `a new copy needs room, so decide: free space on ${kept.holderName}, add a node, or ${last}`;
+  return `a new copy needs free space, so choose: free up space on ${kept.holderName}, add a node, or ${last}`;
 }
 
 function volumeProblems(snapshot: Snapshot): Finding[] {
@@ -479,12 +537,13 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
     }
     const found: Finding[] = [];
     if (restoredAtMs > 0) {
-      const remedy = `look at its data, and run "hypercore volume acknowledge ${subject}"`;
+      const remedy =
+        `find out what the application lacks, and enter that again if you can. Then run "hypercore volume acknowledge ${subject}" to clear this warning`;
       found.push({
         status: "warning",
         topic: "restore",
         subject,
-        text: `it was restored to data that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
+        text: `it was restored to older data: a copy from ${ageText(snapshot.nowMs - restoredAtMs)} ago`,
         remedy,
         summary: { text: "it was restored to older data", remedy },
       });
@@ -521,7 +580,8 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         topic: "copies",
         subject,
         text,
-        remedy: decision ?? `if that persists, see "hypercore volume list"`,
+        remedy: decision ??
+          `wait for the repair. If the warning stays, look for the reason in "hypercore volume list"`,
         blamed,
       });
     }
@@ -532,14 +592,26 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
     }
     const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
       backupTimes(volume, new Set([holder])).length > 0;
-    if (isLive && !used.has(volume) && !isSaved) {
+    const isAtRisk = isLive && !used.has(volume) && !isSaved;
+    if (isAtRisk && isReplacedData(volume)) {
+      found.push({
+        status: "ok",
+        topic: "volume",
+        subject,
+        text: "it was set aside, and no workload uses it",
+        remedy: `once you no longer need its data, delete it with "hypercore volume remove ${subject}"`,
+      });
+    } else if (isAtRisk) {
       found.push({
         status: "warning",
         topic: "volume",
         isForecast: true,
         subject,
-        text: `no workload uses it, and it is lost if ${nodeName(snapshot, holder)} dies`,
-        remedy: `run "hypercore volume backup ${subject}", or delete it with its data`,
+        text: `it has no backup, and would be lost if ${
+          nodeName(snapshot, holder)
+        } died; no workload uses it`,
+        remedy:
+          `run "hypercore volume backup ${subject}", or delete the volume and its data with "hypercore volume remove ${subject}"`,
       });
     }
     return found;

@@ -47,6 +47,8 @@ export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
 /** Why a workload does not return by itself, and what would change that. */
 export interface Obstacle {
   reason: string;
+  /** The reason once the node has died; absent if the words are the same. */
+  reasonNow?: string;
   remedy: string;
   /** Ids of the nodes whose absence, if they are absent, is the reason. */
   blamed?: readonly string[];
@@ -66,8 +68,9 @@ export interface Fate extends Partial<Obstacle> {
   maxLossMs?: number;
 }
 
-const ADD_NODE = "add a node, or bring an unreachable one back";
-const SEE_COPIES = `see "hypercore volume list"`;
+const ADD_NODE = "add a node, or start one that is down";
+const SEE_COPIES =
+  `wait until "hypercore volume list" shows a second copy in sync; it also shows what prevents that`;
 
 /** Predicts what the failover (`agent/cluster/state/core/failover.ts`, then the placement) does if one node dies. */
 export class Forecast {
@@ -170,7 +173,7 @@ export class Forecast {
       const command = this.#live.length === 1 ? "backup recover" : "node lost";
       const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
       const remedy =
-        `if the node does not return, run "hypercore ${command}" on another machine, which gives up the writes since that backup`;
+        `if the node is ever lost for good, run "hypercore ${command}" on another machine, which discards the writes since that backup`;
       return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
     }
     if (volumes.length === 0) {
@@ -208,7 +211,7 @@ export class Forecast {
     return node &&
       {
         lacksFiles: true,
-        reason: `${node.name} has no files at ${path}, which it mounts`,
+        reason: `${node.name} has no files at ${path}, which the service mounts`,
         remedy: `copy ${path} to the other nodes`,
       };
   }
@@ -221,7 +224,8 @@ export class Forecast {
     );
     return isReady || this.#snapshot.unprobed ? undefined : {
       reason: `no node with a mirror has its image ${request.imageRef} yet`,
-      remedy: "the nodes with copies of its volumes download its image; if they fail, their logs say why",
+      remedy:
+        "wait while the nodes with mirrors download the image; if the warning stays, their logs say why",
     };
   }
 
@@ -230,7 +234,7 @@ export class Forecast {
     if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
     return {
       reason: `no other node has its image ${workload.request.imageRef} yet`,
-      remedy: "other nodes download its image; if they fail, their logs say why",
+      remedy: "wait while other nodes download the image; if the warning stays, their logs say why",
     };
   }
 
@@ -246,14 +250,16 @@ export class Forecast {
   }
 
   #unprotected({ request, lacksCopies }: WorkloadInfo, paths: readonly string[]): Obstacle {
-    const reason = `its data in ${someOf(paths)} is unprotected`;
-    if (request.replica === undefined) return { reason, remedy: "use a volume with backups in its place" };
+    const reason = `its data in ${someOf(paths)} has no mirror and no backup`;
+    if (request.replica === undefined) {
+      return { reason, remedy: "replace the bind mount with a volume that has backups" };
+    }
     const needsTarget = this.#live.length === 1 && this.#snapshot.offsite === undefined;
     const first = needsTarget ? '"hypercore backup offsite set TARGET", and ' : "";
     const flag = lacksCopies && request.backup === undefined
       ? "--backup every=1h"
       : `--include-folder ${paths[0]}`;
-    return { reason, remedy: `run ${first}"hypercore up ${flag}" as root in the project's folder` };
+    return { reason, remedy: `run ${first}"hypercore up ${flag}" as root in the project's directory` };
   }
 
   #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Obstacle {
@@ -280,7 +286,7 @@ export class Forecast {
   /** Returns why the other nodes would not try to start a workload. */
   #clusterObstacle(workload: WorkloadInfo, nodeId: string): Obstacle | undefined {
     const { alive, known } = this.#snapshot.headcount;
-    const lost = `if the node does not return, ${adviseNodeLost()}`;
+    const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
     const isRescheduler = ({ id, tags }: NodeInfo) =>
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
@@ -291,7 +297,9 @@ export class Forecast {
       )
     ) {
       return {
-        reason: `${alive - 1} of ${known} members are not a majority`,
+        ...inBothTenses((are) =>
+          `only ${alive - 1} of ${known} nodes ${are} left, and a failover needs a majority`
+        ),
         remedy: `${ADD_NODE}; ${lost}`,
         blamed: isMajority({ alive: known - 1, known }) ? this.#unreachableIds : [],
       };
@@ -304,13 +312,19 @@ export class Forecast {
         !this.#snapshot.nodes.get(voter.nodeId)?.conditions?.includes("disk")
       );
       if (left.length >= majorityOf(register)) continue;
-      const reason = `too few other nodes can vote on a failover of volume ${register.name}`;
-      return { reason, remedy: `${ADD_NODE}; ${lost}`, blamed: register.voters.map(({ nodeId }) => nodeId) };
+      const reasons = inBothTenses((are) =>
+        `too few nodes ${are} left to agree on a failover of volume ${register.name}`
+      );
+      return {
+        ...reasons,
+        remedy: `${ADD_NODE}; ${lost}`,
+        blamed: register.voters.map(({ nodeId }) => nodeId),
+      };
     }
     if (!workload.isComplete) {
       return {
         reason: "no other node has its configuration yet",
-        remedy: `if that persists, see "hypercore events"`,
+        remedy: `wait a moment; if the warning stays, look for the reason with "hypercore events"`,
       };
     }
   }
@@ -323,14 +337,14 @@ export class Forecast {
     const sent = group.flatMap(({ request }) => mountedImages(request));
     if (sent.some((request) => !this.#isImageElsewhere({ nodeId, request }))) {
       return {
-        reason: "no other node has the files that were sent with it yet",
-        remedy: "other nodes download them; if they fail, their logs say why",
+        reason: "no other node has the project files that it mounts yet",
+        remedy: "wait while other nodes download the files; if the warning stays, their logs say why",
       };
     }
     const image = group.find((each) => each.hasLoadedImage && !this.#isImageElsewhere(each));
     if (image !== undefined) {
       const reason = `no other node has its image ${image.request.imageRef} yet`;
-      return { reason, remedy: `if that persists, run "hypercore image load" on another node` };
+      return { reason, remedy: `if the warning stays, run "hypercore image load" on another node` };
     }
     const needed = resourcesOf(group);
     // Policies are expensive, and evaluated only where they can change the outcome.
@@ -362,10 +376,13 @@ export class Forecast {
     if (count === 1) return undefined;
     const able = this.#live.filter((node) => node.id !== nodeId && canHaveCopy(node, register));
     return able.length >= count ? undefined : {
-      reason: `too few nodes are left for the ${count} copies that min_copies of volume ${name} requires`,
+      ...inBothTenses((are) =>
+        `too few nodes ${are} left for the ${count} copies that min_copies of volume ${name} requires`
+      ),
       remedy: `add a node that can store a copy, or run "hypercore volume set ${name} --min-copies ${
         count - 1
       }"`,
+      blamed: able.length + this.#unreachableIds.length >= count ? this.#unreachableIds : [],
     };
   }
 
@@ -383,11 +400,14 @@ export class Forecast {
       }
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
-      const reason = `too few nodes are left to confirm which node may use volume ${register.name}`;
+      const reasons = inBothTenses((are) =>
+        `too few nodes ${are} left to confirm which node may use volume ${register.name}`
+      );
+      const blamed = register.voters.filter((voter) => !live.includes(voter)).map(({ nodeId }) => nodeId);
       for (const { nodeId } of live) {
         // Heartbeats renew the lease for as long as all copies in sync answer.
         if (!isInSyncOn(register, nodeId)) continue;
-        fates.set(nodeId, { workload, nodeId, outcome: "waits", reason, remedy: ADD_NODE });
+        fates.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
       }
     }
     fates.delete(workload.nodeId!);
@@ -409,12 +429,12 @@ function ownObstacle(
   switch (failover.reason) {
     case "pinned-folder":
       return {
-        reason: `the folder ${failover.folder} pins it to its node`,
+        reason: `the bind mount ${failover.folder} ties it to its node`,
         remedy: folderOwner !== undefined
-          ? `make it a service of ${folderOwner}, which has that covered folder`
+          ? `make it a service of ${folderOwner}, which manages that directory`
           : pinnedHome(request) !== undefined
-          ? `run "hypercore up --copies 2" as root in the project's folder`
-          : "copy the folder to other nodes, and set pinned=false",
+          ? `run "hypercore up --copies 2" as root in the project's directory`
+          : "copy the directory to other nodes, and set pinned=false on the mount",
       };
     case "ended":
     case "stopped":
@@ -422,7 +442,10 @@ function ownObstacle(
     case "agent-stopped":
       return { reason: "its agent is stopped", remedy: "start the agent" };
     case "global-service":
-      return { reason: "its service is global", remedy: "give the service a number of replicas" };
+      return {
+        reason: "its service is global, with one replica on each node",
+        remedy: "give the service a fixed number of replicas",
+      };
     case "home-tie":
       return { reason: tieText(request.homeTie!), remedy: HOW_TO_UNTIE };
     case "named-node":
@@ -445,7 +468,7 @@ function ownObstacle(
 /** Returns the obstacle for a workload whose volumes have one copy. For an application, `copiesAdvice` says how to mirror them. */
 function noMirror({ request }: WorkloadInfo): Obstacle {
   const reason = "its volumes have no mirror";
-  const lost = `if the node does not return, ${adviseNodeLost()}`;
+  const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
   if (request.replica !== undefined) return { reason, remedy: lost };
   const [name] = requestedVolumes(request);
   return {
@@ -479,7 +502,9 @@ export function nodeCheck(
     const refused = policy?.(node.id);
     if (refused !== undefined) return refuse(refused, "add a node that the policy allows");
     const refusal = refusals?.get(node.id) ?? node.probe?.refusal;
-    if (refusal) return refuse(refusal, `change that on ${node.name}, or add a node that can run it`);
+    if (refusal) {
+      return refuse(refusal, `correct that on ${node.name}, or add a node that can run the workload`);
+    }
     const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
     if (behind !== undefined) {
       return refuse(`it has no copy of volume ${behind.register.name} in sync`, SEE_COPIES);
@@ -497,9 +522,14 @@ export function nodeCheck(
 export function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
   const cpus = milliCpus === 0 ? "" : `${milliCpus / 1000} vCPUs and `;
   return {
-    reason: `no other node has ${cpus}${memoryMib} MiB left for it`,
-    remedy: "add a node or memory, or let workloads use and reserve less",
+    reason: `no other node has ${cpus}${memoryMib} MiB of free memory for it`,
+    remedy: "add a node or more memory, or lower what the workloads use and reserve",
   };
+}
+
+/** Words a reason as a forecast, and as a fact. */
+function inBothTenses(reason: (verb: string) => string): Pick<Obstacle, "reason" | "reasonNow"> {
+  return { reason: reason("would be"), reasonNow: reason("are") };
 }
 
 function serviceOf({ request: { replica } }: WorkloadInfo): string | undefined {

@@ -48,17 +48,23 @@ Deno.test("check predicts for each kind of workload what the death of its node d
       /^returns: if n1/,
       (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" }).state.health = "unhealthy"],
     ],
-    [/^returns: if n1 dies, db returns automatically$/, mirrored],
+    [/^returns: if n1 dies, db would restart automatically$/, mirrored],
     [
-      /^waits: if n1 dies, db stays down \(a restore loses at most 15m\): its volumes have no mirror$/,
+      /^waits: if n1 dies, db would stay down \(restoring a backup loses at most 15m of writes\): its volumes have no mirror$/,
       database,
     ],
     [/^waits: .* at most 40m/, (s) => database(s, { n2: [40], n1: [1] })],
-    [/^lost: if n1 dies, db loses data: volume pg has no backup on another node$/, (s) => database(s, {})],
-    [/^lost/, (s) => database(s, { n1: [1], n2: undefined })],
-    [/^lost: .* \/srv is unprotected/, (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] })],
     [
-      /^waits: .* folder \/srv/,
+      /^lost: if n1 dies, db would lose data: volume pg has no backup on another node$/,
+      (s) => database(s, {}),
+    ],
+    [/^lost/, (s) => database(s, { n1: [1], n2: undefined })],
+    [
+      /^lost: .* \/srv has no mirror and no backup/,
+      (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] }),
+    ],
+    [
+      /^waits: .* bind mount \/srv/,
       (s) => web(s, { mounts: [{ type: "bind", source: "/srv", readOnly: true, pinned: true }] }),
     ],
     [/^waits: .* cannot run virtual machines with qemu/, (s) => web(s, VM)],
@@ -80,12 +86,12 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* only on n1/, (s) => web(s, { constraints: ["node.name=n1"] })],
     [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
     [/^waits: .* no other node$/, web, 1],
-    [/^waits: .* 1 of 2 members are not a majority/, web, 2],
+    [/^waits: .* only 1 of 2 nodes would be left, and a failover needs a majority/, web, 2],
     [/^returns/, (s) => [web(s), s.set(["n2"], { probe: { needsNoMajority: true } })], 2],
-    [/^waits: .* 1 of 3 members/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
-    [/^waits: .* too few other nodes can vote/, (s) => mirrored(s).volumes[0].register.voters.pop()],
+    [/^waits: .* only 1 of 3 nodes would be left/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
+    [/^waits: .* too few nodes would be left to agree/, (s) => mirrored(s).volumes[0].register.voters.pop()],
     [
-      /^waits: if n1 dies, .* too few other nodes can vote/,
+      /^waits: if n1 dies, .* too few nodes would be left to agree/,
       (s) => [mirrored(s), s.set(["n3"], { life: "unreachable" })],
       5,
     ],
@@ -127,10 +133,10 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
     [/^waits: .* 8 vCPUs/, (s) => web(s, { cores: 8 })],
     [
-      /^down: down now: db, without n2, n3$/,
+      /^down: down now: db, waiting for n2, n3$/,
       (s) => [mirrored(s).state.status = "restarting", s.set(OTHERS, { life: "unreachable" })],
     ],
-    [/^down: down now: web, without n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
+    [/^down: down now: web, waiting for n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
   ];
   for (const [expected, prepare, size = 3] of rows) {
     const scene = new Scene(size);
@@ -144,14 +150,14 @@ Deno.test("the workloads of a dead node compete for room, and a group needs it o
   for (const name of ["a", "b", "c"]) scene.run(name, { memory: 600 });
   assert.equal(
     nodeFinding("n1", new Forecast(scene).ofNode("n1")).text,
-    "if it dies, these stay down: c; these return: a, b",
+    "if it dies, these would stay down: c; these would restart automatically: a, b",
   );
   const shared = new Scene(3);
   const volumes = [shared.volume("files", { n2: [1] })];
   for (const name of ["shop/a.1", "shop/b.1"]) {
     mirrored(shared, shared.run(name, { memory: 600 }, { volumes }));
   }
-  assert.match(linesOf(shared)[0], /a, b stay down: .* 1200 MiB/);
+  assert.match(linesOf(shared)[0], /a, b would stay down: .* 1200 MiB/);
 });
 
 Deno.test("the line of an application names all services that lose data, and a backup of all of them", () => {
@@ -159,7 +165,7 @@ Deno.test("the line of an application names all services that lose data, and a b
   database(scene, {});
   scene.run("shop/web.1", BACKED_UP, { volumes: [scene.volume("uploads", {})] });
   const [{ text, remedy }] = ownerFindings(scene, new Forecast(scene).ofNode("n1"));
-  assert.match(text, /db loses data: volume pg has no backup on another node; also at risk: web$/);
+  assert.match(text, /db would lose data: volume pg has no backup on another node; also at risk: web$/);
   assert.match(remedy, /run "hypercore backup shop"$/);
 });
 
@@ -225,15 +231,15 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
     [
       "warning unreachable n5: it is unreachable",
       "warning programs n2: its mirrored volumes are at risk: mke2fs is missing",
-      "critical disk n1: 4 % of its disk is free (4096 MiB)",
-      "warning disk n2: 9 % of its disk is free (9216 MiB)",
+      "critical disk n1: it has run out of disk space: 4 % of its disk is free (4096 MiB)",
+      "warning disk n2: it is low on disk space: 9 % of its disk is free (9216 MiB)",
       "warning clock n1: its clock is 30s behind the others",
       "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",
       "warning port n4: its TCP port 7947 cannot be reached from n3",
       "warning port n2: its UDP port 7946 cannot be reached from n3",
-      "warning backup shop/db.1: its newest backup is 31m old, and one is due every 15m",
-      "warning restore pg: it was restored to data that is 1h old now",
-      "warning volume old: no workload uses it, and it is lost if n1 dies",
+      "warning backup shop/db.1: it has no recent backup: the last backup is 31 minutes old, and one is due every 15m",
+      "warning restore pg: it was restored to older data: a copy from 60 minutes ago",
+      "warning volume old: it has no backup, and would be lost if n1 died; no workload uses it",
     ],
   );
 });
@@ -246,13 +252,13 @@ Deno.test("a nearly full disk names its inodes, and volumes with deleted files",
   const found = (wanted: string) => problemsOf(scene).find(({ topic }) => topic === wanted);
   scene.set(["n1"], { probe: { deletedSpace: { n1: space } } });
   scene.set(["n3"], { probe: { diskFreeBytes: 0n, freeInodes: 90_000, totalInodes: 1_000_000 } });
-  assert.equal(found("inodes")!.text, "9 % of its disk's inodes are free (90000 files)");
+  assert.equal(found("inodes")!.text, "it is low on inodes: 9 % of its disk's inodes are free (90000 files)");
   assert.equal(found("deleted-files"), undefined);
   scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n } });
   assert.equal(found("deleted-files")!.text, "its deleted files still take about 30.0 GiB on n2");
   assert.match(
     found("deleted-files")!.remedy,
-    /^run "hypercore volume set pg --copies 1" and ".* --copies 2";/,
+    /^run "hypercore volume set pg --copies 1" and ".* --copies 2"\. /,
   );
   scene.set(["n1"], { probe: { diskFreeBytes: 9n << 30n } });
   assert.match(found("deleted-files")!.remedy, /^free 6.0 GiB on n1 /);
@@ -263,7 +269,10 @@ Deno.test("an offsite backup saves the data, but needs an operator, and is repor
   database(scene, {}).volumes[0].offsiteAtMs = NOW_MS - 5 * 3_600_000;
   scene.offsite = { everyMs: 3_600_000, completeAtMs: NOW_MS - 5 * 3_600_000, problem: "full", isLate: true };
   assert.match(linesOf(scene)[0], /^waits: .* at most 5h.* only an offsite backup/);
-  assert.match(problemsOf(scene)[0].text, /offsite backup is 5h old, and one is due every 1h: full/);
+  assert.match(
+    problemsOf(scene)[0].text,
+    /offsite backup is 5 hours old, and one is due every 1h\. The error is: full/,
+  );
 });
 
 Deno.test("dead members are reported when they endanger the majority", () => {
@@ -285,5 +294,5 @@ Deno.test("a diverged copy is not blamed while its volume awaits a conversion", 
   scene.volume("pg", {}, { mirroring: { ...PLAIN, wanted: 2 } });
   scene.volume("pg-diverged-20270317-000017");
   const { remedy } = problemsOf(scene).find(({ text }) => text === "it is not mirrored yet")!;
-  assert.doesNotMatch(remedy, /needs room|min-copies 0/);
+  assert.doesNotMatch(remedy, /needs free space|min-copies 0/);
 });

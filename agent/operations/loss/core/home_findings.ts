@@ -7,13 +7,20 @@ import { someOf } from "./snapshot.ts";
 
 /** Returns a finding for each covered folder. Nobody reads those of a lost home, so they are no warning. */
 export function homeFindings(application: string, home: AppHome | undefined): Finding[] {
-  return (home?.folders ?? []).map((state) => ({
-    status: state.absence === "" || home!.isLost ? "ok" : "warning",
-    topic: "folder",
-    subject: application,
-    text: homeFolderText(state, home!),
-    remedy: "",
-  }));
+  if (home === undefined) return [];
+  return home.folders.flatMap((state): Finding[] => {
+    const line = { topic: "folder", subject: application, text: homeFolderText(state, home), remedy: "" };
+    const folder = state.folder!;
+    const hasLateChanges = folder.lateChanges.length > 0;
+    if (home.isLost) return [{ ...line, status: "ok", isNote: true }];
+    if (state.absence === "") return [{ ...line, status: "ok", isNote: hasLateChanges }];
+    const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
+    const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
+    if (hasLateChanges) return [warning];
+    // The old directory has nothing to do with the problem.
+    const text = homeFolderText({ ...state, folder: { ...folder, original: "" } }, home);
+    return [{ ...warning, text, summary }];
+  });
 }
 
 /** Returns the warning about the failing mounts that a former home keeps. */
@@ -23,11 +30,12 @@ export function formerHomeFinding({ application, node, folders }: CoveringNode):
     topic: "folder",
     subject: application,
     aspect: node,
-    text: `${node} is no longer its home, so every access to ${
+    text: `${node} is no longer its home node, so every access to ${
       someOf(folders.map(({ path }) => path))
     } fails there`,
-    remedy: `as root on ${node}, "hypercore checkout ${application} FOLDER" takes the project back, and ` +
-      `"hypercore volume remove ${folders[0].path}" releases that path and deletes no data`,
+    remedy:
+      `as root on ${node}, "hypercore checkout ${application} FOLDER" makes ${node} the home node again. Or ` +
+      `"hypercore volume remove ${folders[0].path}" frees that path, and deletes no data`,
   };
 }
 

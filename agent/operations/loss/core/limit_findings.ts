@@ -11,7 +11,6 @@ import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snaps
 const LOW_DISK = 0.1;
 /** Fraction of a disk that the deleted files of a volume must take to be named. */
 const NOTABLE = 0.01;
-const REMEDY = "remove unused volumes and loaded images, move workloads away, or enlarge the disk";
 
 /** Warns of what is nearly used up on these nodes. A limit of the cluster appears once, with the highest use that a node reports. */
 export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]): Finding[] {
@@ -45,13 +44,15 @@ function lowBytes({ name: subject, probe }: NodeInfo): Finding[] {
   if (!probe?.diskTotalBytes) return [];
   const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
   if (free >= Math.max(LOW_DISK, 2 * probe.diskReserve)) return [];
-  const text = `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`;
+  const isFull = free < probe.diskReserve;
+  const level = `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`;
+  const text = `${isFull ? "it has run out of disk space" : "it is low on disk space"}: ${level}`;
   return [{
-    status: free < probe.diskReserve ? "critical" : "warning",
+    status: isFull ? "critical" : "warning",
     topic: "disk",
     subject,
     text,
-    remedy: REMEDY,
+    remedy: diskRemedy(subject),
   }];
 }
 
@@ -61,14 +62,20 @@ function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
   const reserve = reserveOf("inodes", { total, share });
   // The reserve of a small disk is a larger share. Unused images go before this mark is reached.
   if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
-  const text = `${Math.floor(100 * free / total)} % of its disk's inodes are free (${free} files)`;
+  const text = `it is low on inodes: ${
+    Math.floor(100 * free / total)
+  } % of its disk's inodes are free (${free} files)`;
   return [{
     status: free < reserve ? "critical" : "warning",
     topic: "inodes",
     subject,
     text,
-    remedy: REMEDY,
+    remedy: diskRemedy(subject),
   }];
+}
+
+function diskRemedy(node: string): string {
+  return `free up space on ${node}, or enlarge its disk. "hypercore volume list" and "hypercore image list" show what you could remove`;
 }
 
 /** The holder measures for all copies, because the mirrors get the same writes. */
@@ -98,7 +105,7 @@ function deletedFiles(
     ...missingBytes > 0
       ? [`free ${formatSize(missingBytes)} on ${register.holderName} for a copy of its files`]
       : [],
-    ...asksForSnapshots ? ["deploy without the setting snapshots for now"] : [],
+    ...asksForSnapshots ? ['deploy without the volume setting "snapshots" for now'] : [],
     `run ${
       renewal(register, [...group.values()]).map((args) => `"hypercore volume set ${args}"`).join(" and ")
     }`,
@@ -110,7 +117,9 @@ function deletedFiles(
     text: `its deleted files still take about ${formatSize(space.deletedBytes)} on ${
       someOf(burdened.map(({ name }) => name))
     }`,
-    remedy: `${steps.join(", then ")}; its workloads restart twice, and in between it has no mirror`,
+    remedy: `${
+      steps.join(", then ")
+    }. The services that use the volume restart twice, and the volume has no mirror in between`,
   }];
 }
 

@@ -70,9 +70,14 @@ function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
   const line = { topic: "network", subject };
   if (probe !== undefined && packets?.failure !== undefined) {
     const text = `its network could not be tested: ${packets.failure}`;
-    return [{ ...line, status: "warning", text, remedy: "see whether it is overloaded, and check again" }];
+    return [{
+      ...line,
+      status: "warning",
+      text,
+      remedy: "find out whether the node is overloaded, and run the check again",
+    }];
   }
-  const text = `no packets were sent from a workload's network: ${packets?.omission}`;
+  const text = `its container network was not tested: ${packets?.omission}`;
   return packets?.omission ? [{ ...line, status: "ok", text, remedy: "" }] : [];
 }
 
@@ -173,7 +178,7 @@ function isRefuted(
 function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
   const [{ need, from, to, protocol }] = group;
   const { topic, text, remedy } = symptomOf(group);
-  const named = `see the line "firewall" of ${someOf(causes.map(([{ name }]) => name))}`;
+  const named = `apply the fix for the firewall of ${someOf(causes.map(([{ name }]) => name))}`;
   const isSure = causes.some(([, { certainty }]) => certainty !== "possible");
   return {
     status: CRITICAL.includes(need) ? "critical" : "warning",
@@ -235,7 +240,7 @@ function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | 
 function betweenRemedy(group: readonly Failure[], ports: string): string {
   const unread = group.flatMap(({ from, to }) => [from, to]).filter(({ blocks }) => blocks === undefined);
   if (unread.length === 0) {
-    return `no firewall on the nodes drops it, so something between them does: open ${ports} for all members in the provider's firewall`;
+    return `no firewall on the nodes drops these packets, so something between the nodes does: open ${ports} for all members in the provider's firewall`;
   }
   return `open ${ports} for all members in the provider's firewall and in that of ${
     someOf(unread.map(({ name }) => name))
@@ -246,7 +251,7 @@ function betweenRemedy(group: readonly Failure[], ports: string): string {
 function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
   const line = { topic: "tunnel", subject: name };
   if (probe?.tunnelFailure) {
-    const remedy = "correct that; its agent keeps trying";
+    const remedy = "correct the cause; the agent keeps trying";
     return [{ ...line, status: "critical", text: probe.tunnelFailure, remedy }];
   }
   const paths = (probe?.tunnelPaths ?? []).filter(({ nodeId, status }) =>
@@ -257,7 +262,7 @@ function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[
     const [{ status, kind, mtu, reason }] = all;
     const names = someOf(all.map(({ nodeId }) => nodeName(snapshot, nodeId)));
     if (status === "up") {
-      return { ...line, status: "ok", text: `${kind} to ${names}, MTU ${mtu}`, remedy: "" };
+      return { ...line, status: "ok", text: `its tunnel works: ${kind} to ${names}, MTU ${mtu}`, remedy: "" };
     }
     return {
       ...line,

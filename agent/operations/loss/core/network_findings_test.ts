@@ -50,7 +50,10 @@ Deno.test("a closed port is blamed on the chain that drops it, or else on the pr
     linesOf(sceneOf({ blocks: [block({ certainty: "possible" })] })),
     /may drop[^]*provider's firewall/,
   );
-  assert.match(linesOf(sceneOf({})), /^warning port n2: .* from n1\. no firewall on the nodes drops it/);
+  assert.match(
+    linesOf(sceneOf({})),
+    /^warning port n2: .* from n1\. no firewall on the nodes drops these packets/,
+  );
   const unread = sceneOf({});
   unread.set(["n2"], { blocks: undefined });
   assert.match(linesOf(unread), /that of n2, which could not be read/);

@@ -49,7 +49,7 @@ export interface Outlook extends Next {
 interface Next {
   /** Other replicas answer in its place, another node starts it, or it waits for its node or an operator. */
   outcome: "serves" | "switches" | "waits";
-  /** A phrase that can follow "is", such as "switching to the copy on n2". */
+  /** A phrase that can follow "is", such as "failing over to the copy on n2". */
   text: string;
 }
 
@@ -125,7 +125,8 @@ function fatesOf(
 }
 
 function nextOf(fate: Fate, snapshot: Snapshot): Next {
-  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, reason, afterMs = 0 } = fate;
+  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, afterMs = 0 } = fate;
+  const reason = fate.reasonNow ?? fate.reason;
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
@@ -145,8 +146,10 @@ function nextOf(fate: Fate, snapshot: Snapshot): Next {
   if (register === undefined) return { outcome: "switches", text: `starting on another node${caveat}` };
   const after = durationText(afterMs);
   const mirrors = liveMirrors(snapshot, register).map(({ nodeName }) => nodeName).join(" or ");
-  const wait = afterMs === 0 ? "" : ` (after ${after} if ${name} still runs it without its agent)`;
-  return { outcome: "switches", text: `switching to the copy on ${mirrors}${wait}${caveat}` };
+  const wait = afterMs === 0
+    ? ""
+    : ` (within seconds, or after ${after} if only the agent of ${name} has failed)`;
+  return { outcome: "switches", text: `failing over to the copy on ${mirrors}${wait}${caveat}` };
 }
 
 function starting(snapshot: Snapshot, nodeId: string): Next {

@@ -3,7 +3,7 @@ import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
-import type { Answer, Knowledge } from "./answers.ts";
+import type { Answer, Knowledge } from "./knowledge.ts";
 import { missingVoters } from "./findings.ts";
 import { someOf, type WorkloadInfo } from "./snapshot.ts";
 

@@ -9,9 +9,11 @@ export function settingFindings(differing: ReadonlyMap<string, readonly string[]
     status: "warning",
     topic: "settings",
     subject: "cluster",
-    text: `the nodes do not have the same settings, because their own flags win: ${flags.join("; ")}`,
+    text: `the nodes do not have the same settings, because flags on the nodes override them: ${
+      flags.join("; ")
+    }`,
     remedy:
-      'give the cluster the value with "hypercore settings set NAME VALUE"; where a node has another, ' +
-      "remove that from its /etc/default/hypercore, and restart its agent",
+      'set the value for all nodes with "hypercore settings set NAME VALUE". On each node with another value, ' +
+      "remove the flag from /etc/default/hypercore, and restart the agent",
   }];
 }

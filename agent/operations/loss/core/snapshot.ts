@@ -6,6 +6,7 @@
 import type { BackupDamage } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NodeProbe } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { divergedFrom, endsWithTime } from "../../../../runtime/volumes/names.ts";
 import type { Headcount } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
@@ -33,6 +34,8 @@ export interface Snapshot {
   workloads: readonly WorkloadInfo[];
   /** Named volumes that exist. */
   volumes: readonly VolumeInfo[];
+  /** Volumes that `node lost` has removed with their data; none if absent. */
+  discarded?: readonly Pick<Register, "name" | "discardedAtMs">[];
   /** The backups outside the cluster; absent if no target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Set if a forecast must do without probes. It then assumes that the nodes have the images, and this node's `--quorum`. */
@@ -141,6 +144,11 @@ export interface VolumeInfo {
 export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
   return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
     .filter((atMs) => !isReplaced(register, atMs));
+}
+
+/** Reports whether a volume has the name under which a restore sets the replaced data aside. */
+export function isReplacedData({ register: { name } }: VolumeInfo): boolean {
+  return endsWithTime(name) && divergedFrom(name) === undefined;
 }
 
 /** Returns the mirrors of a volume that could take over now. */

@@ -42,7 +42,7 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
       topic: "certificate",
       subject: name,
       text: `its certificate ${expiry}, and the renewal is overdue${problem ? `: ${problem}` : ""}`,
-      remedy: `remove the cause, and ${retry}`,
+      remedy: `correct the cause, and ${retry}`,
     }];
   });
 }
@@ -72,7 +72,10 @@ export function suspensionFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
       status: "warning",
       topic: "suspended",
       subject: node,
-      text: `what was set on this revoked node has no effect: ${names.join(", ")}${more}`,
+      text:
+        `it is no longer a member, so the settings that were last changed on it are quarantined and have no effect: ${
+          names.join(", ")
+        }${more}`,
       remedy: `see "hypercore node review ${node}"; ` +
         `unless the node was compromised, run "hypercore node confirm ${node}"`,
     };
@@ -98,14 +101,14 @@ function failureOf(
     const name = nameOf(running);
     const age = durationText(last.settledMs - dueOf(running));
     return {
-      text: `its runs are skipped, because ${name} has not ended after ${age}`,
-      remedy: `see "hypercore logs ${name}", and end it with "hypercore stop ${name}"`,
+      text: `its runs are skipped, because ${name} is still running after ${age}`,
+      remedy: `see "hypercore logs ${name}", and stop it with "hypercore stop ${name}"`,
     };
   }
   const ended = runs.filter(({ workload }) => hasEnded(workload));
   const failed = ended.slice(ended.findLastIndex(({ workload }) => workload.status === "completed") + 1);
   if (failed.length + last.missed < MIN_FAILED_RUNS) return undefined;
-  const remedy = "remove the cause; the next run that succeeds ends this warning";
+  const remedy = "correct the cause; the next successful run clears this warning";
   if (last.missed > 0) {
     const reason = last.problem && `: ${last.problem}`;
     return { text: `its runs keep failing; the last one did not start${reason}`, remedy };
@@ -113,7 +116,7 @@ function failureOf(
   const newest = failed.at(-1)!;
   const { exitCode } = newest.workload;
   return {
-    text: `its runs keep failing${exitCode ? `; the last one ended with exit code ${exitCode}` : ""}`,
+    text: `its runs keep failing${exitCode ? `; the last one exited with code ${exitCode}` : ""}`,
     remedy: `see "hypercore logs ${nameOf(newest)}", and ${remedy}`,
   };
 }

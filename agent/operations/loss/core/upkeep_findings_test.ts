@@ -42,7 +42,7 @@ Deno.test("a schedule is reported from its second failure in a row until a run s
     }, runs).map(({ text, remedy }) => `${text}; ${remedy}`).join();
   };
   assert.equal(after(["failed", "completed", "failed"]), "");
-  assert.match(after(["failed", "failed"]), /exit code 3; see "hypercore logs report-1"/);
+  assert.match(after(["failed", "failed"]), /exited with code 3; see "hypercore logs report-1"/);
   assert.equal(after(["failed", "failed", "running"]), after(["failed", "failed"]));
   assert.equal(after(["failed", "failed", "completed"]), "");
   assert.equal(after(["completed"], { missed: 1, problem: "no room" }), "");

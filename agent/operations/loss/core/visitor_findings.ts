@@ -11,7 +11,7 @@ import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
-const EFFECT = `public ones all appear as ${STAND_IN_ADDRESS}`;
+const EFFECT = `all clients from the internet appear as ${STAND_IN_ADDRESS}`;
 
 type Cluster = Pick<Snapshot, "nodes" | "workloads" | "homes">;
 
@@ -62,7 +62,9 @@ export function visitorFindings(cluster: Cluster): Finding[] {
           .map((loss) => ({ ...loss, port: hostPortsText(port) }));
       }),
       ...ownPorts.map((port) => ({
-        ...remark(`${name} sees the HTTP proxy's private address, and the visitor's in X-Forwarded-For`),
+        ...remark(
+          `${name} sees the HTTP proxy's private address, and the client's address in X-Forwarded-For`,
+        ),
         port: `${port}`,
       })),
     ];
@@ -84,7 +86,7 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
   const hostNames = someOf(hosts.map((node) => node.name));
   const losses = ways.filter(({ node }) => !hosts.includes(node)).map(({ address, node }): Loss => ({
     status: "warning",
-    text: `visitors lose their address, because ${node.name} ${
+    text: `the service does not see the addresses of its clients, because ${node.name} ${
       address === COMMAND ? "runs the entry command" : `has ${address}`
     } and ${name} runs on ${hostNames}: ${EFFECT}`,
     remedy: `if that lasts, ${
@@ -93,7 +95,11 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
   }));
   const mayUseAnyNode = port.hostAddress === undefined && ways.every(({ address }) => address === COMMAND);
   if (losses.length === 0 && mayUseAnyNode && hosts.length < live.length) {
-    losses.push(remark(`visitors keep their address only on ${hostNames}; on other nodes, ${EFFECT}`));
+    losses.push(
+      remark(
+        `the service sees the addresses of clients only if they connect to ${hostNames}; on other nodes, ${EFFECT}`,
+      ),
+    );
   }
   return [...losses, ...ipv6Losses(port, { ...scene, ways })];
 }
@@ -114,17 +120,18 @@ function placementAdvice({ name, hosts, workload, cluster }: Scene, target: Node
   const home = homeOf(workload, cluster);
   const moveTo = (node: NodeInfo) => `run "hypercore move ${name} --to ${node.name}"`;
   if (home === undefined || home.node === target) return moveTo(target);
-  if (!hosts.includes(home.node)) return `${moveTo(home.node)} once that node, its home, is well`;
+  if (!hosts.includes(home.node)) return `${moveTo(home.node)} once that node, its home node, is healthy`;
   return home.isTied
-    ? `send its visitors to ${home.node.name}, which it cannot leave`
-    : `make ${target.name} its home with "hypercore checkout ${home.application} FOLDER" as root there`;
+    ? `send its clients to ${home.node.name}, which it cannot leave`
+    : `make ${target.name} its home node with "hypercore checkout ${home.application} FOLDER" as root there`;
 }
 
 /** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */
 function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
   const numbers = hostPortsText({ ...port, hostAddress: undefined });
   const relaying = hosts.filter(({ probe }) => probe?.ipv4OnlyPorts.includes(numbers));
-  const text = `IPv6 visitors lose their address, because ${name} is reached by IPv4: ${EFFECT}`;
+  const text =
+    `the service does not see the addresses of IPv6 clients, because ${name} is reached by IPv4: ${EFFECT}`;
   if (ways.some(({ address, node }) => address.includes(":") && relaying.includes(node))) {
     return [{ status: "warning", text, remedy: "let its server listen on [::] too" }];
   }
@@ -142,7 +149,7 @@ function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene):
   return [{
     status: "warning",
     isForecast: true,
-    text: `nobody reaches ${name} if ${node.name} dies, because only that machine has this address`,
+    text: `${name} would be unreachable if ${node.name} died, because only that machine has this address`,
     remedy: "publish the port on a --floating-address, or without an address if all networks may reach it",
   }];
 }

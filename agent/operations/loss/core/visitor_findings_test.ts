@@ -66,28 +66,43 @@ Deno.test("check warns of ports whose service is not where its visitors arrive",
 Deno.test("check warns of a port on an address that dies with its machine", () => {
   for (const proxyProtocol of [false, true]) {
     const publish = [{ hostPort: 25, hostAddress: "10.0.0.1", proxyProtocol }];
-    assert.match(lines(["n1"], { publish }), /^warning shop: at port 10.0.0.1:25, nobody .* if n1 dies.*$/);
+    assert.match(
+      lines(["n1"], { publish }),
+      /^warning shop: at port 10.0.0.1:25, .* would be unreachable if n1 died.*$/,
+    );
     assert.equal(lines(["n1"], { publish, way: "10.0.0.1" }), "");
   }
 });
 
 Deno.test("without a floating address, check names the nodes that keep visitors' addresses", () => {
-  assert.match(lines(["n2"]), /^ok shop: at port 80, 443, visitors keep their address only on n2;/);
+  assert.match(
+    lines(["n2"]),
+    /^ok shop: at port 80, 443, .* addresses of clients only if they connect to n2;/,
+  );
   assert.equal(lines(["n1", "n2"]), "");
 });
 
 Deno.test("check names the ports that are relayed or proxied on the service's own node", () => {
   const ipv4OnlyPorts = ["443"];
-  assert.match(lines(["n1"], { way: "2001:db8::9", ipv4OnlyPorts }), /^warning shop: at port 443, IPv6 /);
-  assert.match(lines(["n1"], { way: "10.0.0.100", ipv4OnlyPorts }), /^ok shop: at port 443, IPv6 /);
+  assert.match(
+    lines(["n1"], { way: "2001:db8::9", ipv4OnlyPorts }),
+    /^warning shop: at port 443, .* of IPv6 clients/,
+  );
+  assert.match(
+    lines(["n1"], { way: "10.0.0.100", ipv4OnlyPorts }),
+    /^ok shop: at port 443, .* of IPv6 clients/,
+  );
   assert.match(lines(["n1"], { publish: [], ownPorts: [8080] }), /^ok shop: at port 8080, .*X-Forwarded-For/);
 });
 
 Deno.test("check advises no move that would keep a service from its home", () => {
   const advice = (setup: Setup) => lines(["n2"], { way: "10.0.0.100", ...setup });
-  assert.match(advice({ home: "n2" }), /\. if that lasts, make n1 its home with "hypercore checkout shop /);
-  assert.match(advice({ home: "n3" }), /move shop\/web --to n3" once that node, its home, is well/);
-  assert.match(advice({ home: "n2", node: "n2" }), /send its visitors to n2, which it cannot leave/);
+  assert.match(
+    advice({ home: "n2" }),
+    /\. if that lasts, make n1 its home node with "hypercore checkout shop /,
+  );
+  assert.match(advice({ home: "n3" }), /move shop\/web --to n3" once that node, its home node, is healthy/);
+  assert.match(advice({ home: "n2", node: "n2" }), /send its clients to n2, which it cannot leave/);
   assert.match(advice({ home: "n1" }), /move shop\/web --to n1/);
   assert.match(advice({ home: "n2", returning: "db" }), /move shop\/web --to n1/);
 });

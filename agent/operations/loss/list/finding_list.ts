@@ -58,7 +58,7 @@ export class FindingList implements AsyncDisposable {
       findings: interest === undefined
         ? withOutage(findings, outage)
         : ownFindings(findings, { outage, interest }),
-      ...allAnswers({ snapshot, applications, outage }, interest?.covers),
+      ...allAnswers({ snapshot, applications, outage, findings }, interest?.covers),
     };
   }
 

@@ -156,11 +156,11 @@ Deno.test("check and the list count each service of a dead node, and say what is
   const { findings } = await list.present(undefined, signal);
   assert.deepEqual(linesOf(findings).slice(1), [
     "- shop: api is starting on another node",
-    "n1: it is down: 1 service is waiting, 1 service is switching, 1 service keeps serving; it has the volumes blog_pg",
+    "n1: it is down: 1 service is waiting for it, 1 service is failing over, 1 service keeps serving; it was the primary node of the volumes blog_pg",
     "- shop: web is still served by the replicas on other nodes",
     "shop: its last update failed: no such image",
   ]);
-  assert.match(findings[2].remedy, /need you.*hypercore node lost n1/);
+  assert.match(findings[2].remedy, /cannot run without it.*hypercore node lost n1/);
   assert.deepEqual((await check.all(signal)).findings.filter(({ isForecast }) => !isForecast), findings);
 });
 
@@ -169,8 +169,8 @@ Deno.test("a node is not called down by a minority, or if its agent was stopped"
   scene.set(["n1"], { life: "unreachable" });
   scene.set(["n2"], { life: "left" });
   assert.deepEqual(linesOf((await list.present(undefined, signal)).findings).slice(1), [
-    "n1: it cannot be reached from this node: no service waits for it",
-    "n2: its agent is stopped: no service waits for it",
+    "n1: it cannot be reached from this node",
+    "n2: its agent is stopped",
   ]);
 });
 
@@ -183,8 +183,8 @@ Deno.test("a scope learns nothing of other workloads, or of the machines", async
       findings
     );
   const own = await seenBy("shop", true);
-  assert.equal(linesOf(own)[1], "n1: it is down: 1 service is switching, 1 service keeps serving");
-  assert.doesNotMatch(JSON.stringify(own), /blog|disk|need you/);
-  assert.deepEqual(linesOf(await seenBy("n2", true)), ["n1: it is down: no service waits for it"]);
+  assert.equal(linesOf(own)[1], "n1: it is down: 1 service is failing over, 1 service keeps serving");
+  assert.doesNotMatch(JSON.stringify(own), /blog|disk|cannot run without it/);
+  assert.deepEqual(linesOf(await seenBy("n2", true)), ["n1: it is down"]);
   assert.deepEqual(await seenBy("wiki", false), []);
 });

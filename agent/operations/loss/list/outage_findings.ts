@@ -11,8 +11,8 @@ import { someOf } from "../core/snapshot.ts";
 
 /** What services do, the worst first: the outcome, and the words for one and for several. */
 const OUTCOMES = [
-  ["waits", "service is waiting", "services are waiting"],
-  ["switches", "service is switching", "services are switching"],
+  ["waits", "service is waiting for it", "services are waiting for it"],
+  ["switches", "service is failing over", "services are failing over"],
   ["serves", "service keeps serving", "services keep serving"],
 ] as const;
 
@@ -40,28 +40,36 @@ function ofNode(finding: Finding, { node, outage }: { node: DownNode; outage: Ou
   const failure = outage.lacksMajority ? "it cannot be reached from this node" : "it is down";
   const state = node.isStopped ? "its agent is stopped" : failure;
   const held = outage.volumes.filter(({ nodeId, isHeld }) => nodeId === node.id && isHeld);
-  const data = held.length === 0 ? "" : `; it has the volumes ${someOf(held.map(({ volume }) => volume))}`;
+  const data = held.length === 0
+    ? ""
+    : `; it was the primary node of the volumes ${someOf(held.map(({ volume }) => volume))}`;
   const remedyOf = (worst?: Outlook) =>
-    `${adviceOf(node, { ...outage, worst })}; if it does not return, ${adviseNodeLost(node.name)}`;
+    `${adviceOf(node, { ...outage, worst })}. If ${node.name} is gone for good, ${adviseNodeLost(node.name)}`;
   return {
     ...finding,
     status: held.length > 0 ? "critical" : "warning",
-    text: `${state}: ${counts.join(", ") || "no service waits for it"}${data}`,
+    text: `${state}${counts.length === 0 ? "" : `: ${counts.join(", ")}`}${data}`,
     remedy: remedyOf(services.at(0)),
     summary: { text: state, remedy: remedyOf() },
   };
 }
 
 function adviceOf(
-  { isStopped }: DownNode,
+  { name, isStopped }: DownNode,
   { lacksMajority, worst }: { lacksMajority: boolean; worst?: Outlook },
 ): string {
-  if (isStopped) return "start its agent, because containers may still run there, but nothing restarts them";
-  if (lacksMajority) {
-    return "this node has no majority and may be the one that is cut off, so look at another node, or bring that one back";
+  if (isStopped) {
+    return `start the agent on ${name}. Containers may still be running there, but nothing restarts or moves them`;
   }
-  if (worst?.outcome === "waits") return "the waiting services need you to bring it back";
-  return worst?.outcome === "switches" ? "the switch needs no help; then bring it back" : "bring it back";
+  if (lacksMajority) {
+    return `run "hypercore check" on another node, because this node may be the one that is cut off. Otherwise start or reconnect ${name}`;
+  }
+  if (worst?.outcome === "waits") {
+    return `start or reconnect ${name}, because the waiting services cannot run without it`;
+  }
+  return worst?.outcome === "switches"
+    ? `wait for the failover, which is automatic. Then start or reconnect ${name}`
+    : `start or reconnect ${name}`;
 }
 
 /** Keeps the finding's own words unless the outage explains all of it. */

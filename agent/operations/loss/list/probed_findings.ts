@@ -6,7 +6,7 @@ export const PROBE_EVERY_MS = 3_600_000;
 /** Time after an agent's start before which it does not probe by itself, because the other nodes may be starting too; milliseconds. */
 export const FIRST_PROBE_MS = 60_000;
 /** Topics that lost packets or a busy node can cause for a moment. */
-const FLEETING = ["port", "tunnel", "network", "firewall", "clock"];
+const FLEETING = ["port", "tunnel", "network", "firewall", "clock", "missing"];
 
 /** Keeps the findings that only probes reveal until the next probes. Times are milliseconds since the epoch. */
 export class ProbedFindings {

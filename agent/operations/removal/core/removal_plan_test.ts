@@ -23,7 +23,7 @@ Deno.test("a removal is refused for a workload that no other node can run", () =
   assert.match(obstacle(user({}, { folder: "/srv/db" })), /folder \/srv\/db of n1; .*copy the data/);
   assert.match(obstacle(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
   assert.match(obstacle(user({}, { stoppedMember: "db2" })), /db2, another member .* is stopped; start/);
-  assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB left/);
+  assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB of free memory/);
   assert.match(obstacle(user({ node: "n1" }, { isActive: false })), /only on n1/);
   assert.equal(
     obstacle(user({ node: "n1" }), user({ constraints: ["node.name=n9"] }, { isActive: false })),

@@ -70,6 +70,8 @@ export interface Register {
   joint?: JointStep;
   /** Absent for a volume that was never set to have copies. */
   mirroring?: Mirroring;
+  /** Time at which `node lost` removed it for lack of a copy or backup, milliseconds since 1970. It only affects reports, so 0.4.0 may drop it. */
+  discardedAtMs?: number;
 }
 
 /** The settings and copies of a volume that is mirrored, or was, or is about to be. */

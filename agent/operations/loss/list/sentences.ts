@@ -1,0 +1,58 @@
+/**
+ * Words findings as sentences that name their subjects. Also runs in browsers.
+ *
+ * @module
+ */
+import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
+import { sharedOf } from "./grouping.ts";
+
+/** The topics by what their subjects are. The subject of any other topic needs no noun. */
+const TOPICS = {
+  node: [
+    "node",
+    "unreachable",
+    "revoked",
+    "suspended",
+    "condition",
+    "runtime",
+    "disk",
+    "inodes",
+    "limit",
+    "clock",
+    "version",
+    "programs",
+    "access",
+    "port",
+    "addresses",
+    "tunnel",
+    "network",
+    "firewall",
+  ],
+  application: ["application", "replicas", "rollout", "folder", "home", "data"],
+  workload: ["workload"],
+  volume: ["copies", "volume", "restore", "missing", "damage", "deleted-files"],
+  domain: ["domain", "certificate"],
+  schedule: ["schedule"],
+  ingress: ["entry"],
+};
+
+/** Returns one or more like findings as a sentence without its full stop, such as `node n1 is down`, and the remedy for all of them. */
+export function statementOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
+  const [first] = like;
+  const { text, remedy } = like.length === 1 ? first : sharedOf(first);
+  const subject = subjectOf(like);
+  const sentence = text.startsWith("it ") ? `${subject}${text.slice("it".length)}` : `${subject}: ${text}`;
+  return { text: sentence, remedy, commands: first.commands };
+}
+
+function subjectOf(like: readonly Finding[]): string {
+  const [{ topic, subject }] = like;
+  const noun = Object.entries(TOPICS).find(([, topics]) => topics.includes(topic))?.[0];
+  const names = new Set(like.map(({ subject }) => subject));
+  if (names.size > 1) {
+    return `each of ${noun === undefined || noun === "ingress" ? "" : `the ${noun}s `}${someOf(names)}`;
+  }
+  if (subject === "cluster") return "the cluster";
+  return noun === undefined ? `"${subject}"` : `${noun} ${subject}`;
+}
