@@ -240,6 +240,18 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await cli("move web --to n2 --min-uptime 0s");
     assert.equal(copy, '["third"]');
     engine.create = create;
+
+    // The path means nothing on another node, even if root has once allowed it there.
+    const { dataDir, running } = nodes[1];
+    root.files![`${dataDir}/${TOKEN_FILE}`] = "root";
+    root.files![`${state}/certs.0.json`] = root.files![`${state}/certs.0.json`].replace("second", "third");
+    renew("fourth");
+    const more = {
+      HYPERCORE_API: `127.0.0.1:${running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: dataDir,
+      XDG_STATE_HOME: `${dir}/state`,
+    };
+    assert.doesNotMatch(await cli("restart web --yes", { more }), /fourth/);
     await cli("down");
   });
 

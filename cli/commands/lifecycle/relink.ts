@@ -12,7 +12,12 @@ import { overlaps } from "../../../agent/spec/folders.ts";
 import { realPathOf } from "../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type AppFolders, AppService, SourceChangeSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppFolders,
+  AppService,
+  type FolderVolume,
+  SourceChangeSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { InspectResponse } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import { Contents } from "../../compose/contents.ts";
@@ -43,6 +48,8 @@ interface Restart extends Selection {
 interface Context extends Restart {
   root: RootAccess;
   folders: AppFolders;
+  /** Name and id of this node. */
+  node: string;
   nodeId: string;
 }
 
@@ -61,12 +68,13 @@ interface Relink {
  */
 export async function relinkMounts(restart: Restart): Promise<void> {
   const { application, options, action, api } = restart;
-  const { folders, nodeId } = await api.client(AppService).getFolders({ application }).catch(
+  const { folders, node, nodeId } = await api.client(AppService).getFolders({ application }).catch(
     api.failure(action),
   );
   const context = {
     ...restart,
     folders: folders!,
+    node,
     nodeId,
     root: new RootAccess(options.dataDir, application),
   };
@@ -124,28 +132,30 @@ async function relinksOf(
   return [...relinks.values()];
 }
 
-/** Returns undefined unless root has deployed this mount on this node. */
+/** Returns undefined unless root has deployed this mount on this node, and its files are still those of this node. */
 function declaredPathOf(
   { service, mount }: { service: string; mount: Mount },
-  { application, folders, stored, io }: Context & { stored: readonly DeclaredPath[] },
+  { application, folders, node, stored, io }: Context & { stored: readonly DeclaredPath[] },
 ): DeclaredPath | undefined {
   const { target } = mount;
   const realPath = realPathOf(mount, folders);
-  const isSame = (each: { service: string; target?: string }) =>
-    each.service === service && each.target === target;
+  const home = managedDirectoryOf(mount, folders)?.node ?? mount.home;
+  if (home !== "" && home !== node) return undefined;
   // A token cannot choose the mounts of such an application.
-  if (
-    !folders.hadRealPaths ||
-    !folders.rootMounts.some((each) => isSame({ ...each, target: each.mount!.target }))
-  ) {
-    return undefined;
-  }
-  const known = stored.find((each) => isSame(each) && each.realPath === realPath);
+  const isRoots = folders.hadRealPaths &&
+    folders.rootMounts.some((each) => each.service === service && each.mount!.target === target);
+  if (!isRoots) return undefined;
+  const own = stored.filter((each) => each.service === service && each.target === target);
+  const known = own.find((each) => each.realPath === realPath);
   if (known !== undefined || mount.home === "") return known;
   // Release 0.4.0 has only left the consent to paths outside the project.
   const allowed = allowedLinks(application, io).filter((each) => each.realPath === realPath);
   const isClear = new Set(allowed.map(({ path }) => path)).size === 1;
   return isClear ? { ...allowed[0], service, target, ownsFolder: false } : undefined;
+}
+
+function managedDirectoryOf({ type, source }: Mount, { volumes }: AppFolders): FolderVolume | undefined {
+  return volumes.find(({ volume }) => type === "volume" && volume === source);
 }
 
 function resolve({ service, path }: DeclaredPath, { action }: Context): ResolvedPath {
@@ -256,7 +266,7 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   // Of two entries for one path, the writable one counts.
   for (const relink of relinks.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
     const { declared: { service }, resolved: { realPath }, mount, hasCopy } = relink;
-    const managed = folders.volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
+    const managed = managedDirectoryOf(mount, folders);
     const content = hasCopy ? await smallContent(realPath) : undefined;
     const copy = content && contents.hasRoomFor(content.data)
       ? contents.add(content.data, { ...content, path: mount.target })
