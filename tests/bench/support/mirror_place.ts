@@ -1,5 +1,5 @@
 import { existsSync, readdirSync } from "node:fs";
-import { LiveCluster } from "../../e2e/support/live_cluster.ts";
+import { listOn, LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { DATA, IMAGE } from "../../e2e/support/postgres_table.ts";
 import { DelayRelay } from "../../support/delay_relay.ts";
@@ -20,14 +20,15 @@ const PORT = 5432;
 const SCRIPT_TIMEOUT_MS = 600_000;
 /** No background work may fall into the turn of another place. */
 const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
-/** Two idle replicas that mount the database's volume, which therefore journals its data as a managed directory does. */
-const SHARERS = `
+/** The database, and an idle service that can write to the same volume. That volume journals its data, as a managed directory does. */
+const SHARED = `
+x-service: &service
+  image: ${IMAGE}
+  volumes: ["pg:${DATA}"]
+  deploy: { placement: { constraints: [node.hostname == n1] } }
 services:
-  idle:
-    image: ${IMAGE}
-    entrypoint: [sh, -c, "trap exit INT; sleep 1000000 & wait"]
-    volumes: ["pg:${DATA}"]
-    deploy: { replicas: 2, placement: { constraints: [node.hostname == n1] } }
+  db: { <<: *service, command: ${JSON.stringify(SETTINGS)}, cpus: 2, mem_limit: 1g }
+  idle: { <<: *service, entrypoint: [sh, -c, "trap exit INT; sleep 1000000 & wait"] }
 volumes:
   pg: { name: pg, x-hypercore: { copies: 2, size: 3g } }
 `;
@@ -138,8 +139,9 @@ export class MeasuredStorage implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await using _cluster = this.#cluster;
     // The cluster ends its second node first, for which the volume would wait.
-    if (this.#id !== "") await this.#first.cli(["stop", this.#id, "--grace", "0"]);
-    if (this.#isShared) await this.#first.cli(["stop", "sharers", "--grace", "0"]);
+    if (this.#id !== "") {
+      await this.#first.cli(["stop", this.#isShared ? "shared" : this.#id, "--grace", "0"]);
+    }
     await this.#removeRelay();
   }
 
@@ -163,24 +165,23 @@ export class MeasuredStorage implements AsyncDisposable {
   async #startDatabase(): Promise<void> {
     const { agents } = this.#cluster;
     if (this.isMirrored) this.#relay = await DelayRelay.start(agents[1].host, { client: TestLan.address(0) });
-    if (this.#isShared) {
-      await Deno.writeTextFile(`${this.#first.dir}/compose.yaml`, SHARERS);
-      await this.#first.ok("deploy", "--yes", "-p", "sharers", "-f", `${this.#first.dir}/compose.yaml`);
-    }
     const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,size=3g" : ""}`;
-    this.#id = await this.#spawn("n1", [
-      "--volume",
-      volume,
-      "--publish",
-      `${PORT}:${PORT}`,
-      "--",
-      ...SETTINGS,
-    ]);
+    this.#id = this.#isShared
+      ? await this.#deployShared()
+      : await this.#spawn("n1", ["--volume", volume, "--publish", `${PORT}:${PORT}`, "--", ...SETTINGS]);
     const answers = async () =>
       (await this.#first.cli(["exec", this.#id, "psql", "-c", "select"])).code === 0;
     await this.#cluster.until("the database answers", answers);
     if (this.#isShared) await this.sh(`grep -q ' ${DATA} .*data=journal' /proc/mounts`);
     await this.sh("pgbench --initialize --quiet --scale 2");
+  }
+
+  /** Returns the id of the database's workload. */
+  async #deployShared(): Promise<string> {
+    const file = `${this.#first.dir}/compose.yaml`;
+    await Deno.writeTextFile(file, SHARED);
+    await this.#first.ok("deploy", "--yes", "-p", "shared", "-f", file);
+    return (await listOn(this.#first)).find(({ name }) => name === "shared/db.1")!.id;
   }
 
   async #startStandby(): Promise<void> {
