@@ -94,7 +94,7 @@ export const MAX_JOURNAL_BYTES = 64 << 20;
  * What a crash leaves of writes that were not synced; see "Files after a crash" in docs/explanations/mirrors.md.
  *
  * - `ordered`: a file that was replaced by a rename has its old or its new content. A log can end in zeros.
- * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes twice the round trips.
+ * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes more round trips.
  */
 export type DataMode = "ordered" | "journaled";
 
