@@ -11,7 +11,7 @@ import {
   type MountChoice,
   type VolumeOrigin,
 } from "../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
+import { isOfCoveredFolder, isOfSlot, serviceVolumeName } from "../../runtime/volumes/generated_names.ts";
 
 /** Identifies a mount within an application. */
 export interface MountKey {
@@ -63,6 +63,21 @@ export function isFilledVolume(
   { application, volumes }: Pick<AppFolders, "volumes"> & { application: string },
 ): boolean {
   return isFolderVolume(volume, application) && !volumes.some((each) => each.volume === volume);
+}
+
+/**
+ * Returns the targets at which a service's Compose file lists an anonymous volume inside a bind mount, such as `/app/node_modules` in
+ * `.:/app`. The bind mount may have become a copy, or a volume that stands for its directory.
+ */
+export function nestedAnonymousTargets(service: Service, application: string): string[] {
+  const mounts = mountsOf(service);
+  const binds = mounts.filter(({ type, source }) =>
+    type === "volume" ? isFolderVolume(source, application) || isOfCoveredFolder(source) : type !== "tmpfs"
+  );
+  return mounts.filter(({ source, target }) =>
+    source === serviceVolumeName({ application, service: service.name }, target) &&
+    binds.some((outer) => target.startsWith(`${outer.target}/`))
+  ).map(({ target }) => target);
 }
 
 /** Returns a `LocalMount.path` relative to another one; undefined unless it is at or in that. */

@@ -41,6 +41,6 @@ export function noteDefaults(
   );
   detail(
     "unlike in Docker, by default setuid programs such as sudo have no effect, root lacks MKNOD, AUDIT_WRITE and SETFCAP, " +
-      "processes are limited to a share of the node's, and anonymous volumes are used again after down",
+      "processes are limited to a share of the node's, and anonymous volumes are used again after down, except inside bind mounts",
   );
 }

@@ -64,8 +64,20 @@ export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
 }
 
+/** Returns `NAME-previous-YYYYMMDD-HHMMSS`, the name of the content that an anonymous volume had before `down` renewed it. */
+export function previousName(name: string, atMs: number): string {
+  const suffix = "-previous";
+  return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
+}
+
+/** Reports whether a name is a {@linkcode previousName}. Only the names of anonymous volumes have two dots in a row. */
+export function isPreviousName(name: string): boolean {
+  return /\.\..+-previous-\d{8}-\d{6}$/.test(name);
+}
+
 /** Returns the name of the volume whose older or diverged data was set aside as `name`; undefined for other names. */
 export function setAsideFrom(name: string): string | undefined {
+  if (isPreviousName(name)) return name.replace(/-previous-[\d-]{15}$/, "");
   return name.match(/^(.+?)((-diverged)?-\d{8}-\d{6})+$/)?.[1];
 }
 

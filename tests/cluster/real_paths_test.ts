@@ -311,6 +311,36 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     assert.match(await cli("config", { more: { HOME: `${dir}/root` } }), /DIRECTORY: ~\/ann/);
   });
 
+  await step("down sets aside only an anonymous volume that is listed inside a bind mount", async () => {
+    const volumes = ["./src:/app", "/app/modules", "/cache", "rows:/rows", "/rows/inner"];
+    project("site", { web: { volumes }, db });
+    const modules = "site.web..app.modules";
+    const listed = async () => {
+      const all: { name: string; id: string }[] = JSON.parse(await cli("volume list --json"));
+      return new Map(all.filter(({ name }) => name.startsWith("site")).map(({ name, id }) => [name, id]));
+    };
+    await cli("up");
+    const before = await listed();
+    Deno.mkdirSync(`${home.dataDir}/volumes/${modules}/data/old`, { recursive: true });
+    for (const line of ["stop", "rm -f db"]) await cli(line);
+    assert.deepEqual(await listed(), before);
+    const report = await cli("down");
+    assert(!report.includes(`kept volume ${modules} `));
+    const [, keptAs] = /"hypercore volume remove (.+)"/.exec(report)!;
+    await cli("up");
+    const renewed = [...await listed()].filter(([name, id]) => before.get(name) !== id).map(([name]) => name);
+    assert.deepEqual(renewed.sort(), [modules, keptAs]);
+    assert(existsSync(`${home.dataDir}/volumes/${keptAs}/data/old`));
+    assert(!existsSync(`${home.dataDir}/volumes/${modules}/data/old`));
+    assert.doesNotMatch((await runCli(["check"], root)).out, /^warning .*previous/m);
+    assert.match(await cli("rm -sf web"), /volume remove site\S+previous/);
+    await cli("up web");
+    assert.doesNotMatch(await cli("down --volumes"), /filled from the image/);
+    assert((await listed()).has(keptAs));
+    assert.match(await cli("remove --purge site --yes"), /set-aside volume +site\S+previous/);
+    assert.equal((await listed()).size, 0);
+  });
+
   await step("Firecracker, which mounts no path, gets a copy of a small one", async () => {
     const settings = { runtime: "vm", "x-hypercore": { provider: "firecracker" } };
     project("vm", { web: { ...settings, volumes: ["./app.conf:/app.conf:ro"] } });

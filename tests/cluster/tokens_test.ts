@@ -16,6 +16,7 @@ import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -112,6 +113,7 @@ interface Clients extends Disposable {
   logs: Client<typeof LogService>;
   loss: Client<typeof LossService>;
   tokens: Client<typeof TokenService>;
+  volumes: Client<typeof VolumeService>;
 }
 
 /** Returns gRPC clients that send a token. */
@@ -136,6 +138,7 @@ function clientsOf(node: TestNode, token: string): Clients {
     logs: createClient(LogService, transport),
     loss: createClient(LossService, transport),
     tokens: createClient(TokenService, transport),
+    volumes: createClient(VolumeService, transport),
     [Symbol.dispose]: () => sessionManager.abort(),
   };
 }
@@ -274,6 +277,10 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     ) {
       assert.equal(await statusOf(n2, call, shop), 403, call);
     }
+    const renew = (name: string) => ci.volumes.setAside({ name, isRenewal: true });
+    await assert.rejects(renew("blog.web..modules"), /must belong to an application in the scope/);
+    await assert.rejects(renew("shop_data"), /only anonymous volumes/);
+    await assert.rejects(renew("shop.web..modules"), /Cannot find volume/);
     const answers = await messages(ci.workloads.exec(execOf("shop-web")));
     assert.deepEqual(answers.map(({ response }) => response.case), ["started", "stdout", "exitCode"]);
     await ci.cluster.stop({ id: "shop-web" });

@@ -18,6 +18,7 @@ import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
+import { nestedAnonymousTargets } from "../../spec/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
@@ -26,6 +27,7 @@ import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.t
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { publishedUrl } from "../../workloads/routes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
+import { variantsOf } from "./app_volumes.ts";
 import { specOf } from "./check_application.ts";
 import { Downtimes } from "./core/downtimes.ts";
 import { changesBetween } from "./core/plan.ts";
@@ -100,6 +102,7 @@ export class AppStates {
     const observed = observe(core.replicas(name), rollout);
     const services = (shown?.services ?? []).map((release) => ({
       ...this.#service(release, { observed, reach }),
+      renewedVolumes: this.#renewedVolumes(name, release),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
     }));
     // Records arrive in any order, so the end of a rollout can be here before its revision.
@@ -148,6 +151,15 @@ export class AppStates {
         ) => [each.name, BigInt(each.restoredAtMs)]),
       ),
     });
+  }
+
+  /** Returns `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes. */
+  #renewedVolumes(application: string, release: ServiceRelease): string[] {
+    const targets = nestedAnonymousTargets(release.service!, application);
+    if (targets.length === 0) return [];
+    return variantsOf(release).flatMap(({ template }) => template!.mounts)
+      .filter(({ target }) => targets.includes(target)).map(({ source }) => source)
+      .filter((name) => this.#options.volumeRecords.holders(name).length > 0);
   }
 
   /** Describes the copies of a mirrored volume; empty for another one. */

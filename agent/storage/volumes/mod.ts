@@ -116,7 +116,7 @@ export function serveVolumes(
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },
           remove: changes("operate", "name", "node"),
-          setAside: changes("operate", "name", "node"),
+          setAside: { ...changes("operate", "name", "node"), scope: "request" },
           acknowledge: changes("operate", "name"),
           export: transfer,
           import: { ...transfer, scope: "request" },

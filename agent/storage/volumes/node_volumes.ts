@@ -15,7 +15,7 @@ import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { setAsideFrom } from "../../../runtime/volumes/names.ts";
+import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
@@ -368,7 +368,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Like {@linkcode remove}, but keeps the data as a new volume without mirrors, and returns the name of that. Throws `precondition` while
    * the volume is in use, and `unavailable` unless this node's copy is known to have all writes.
    */
-  async setAside(name: string): Promise<string> {
+  async setAside(name: string, { isRenewal = false } = {}): Promise<string> {
     const { copies, copies: { mirrors, reserved } } = this;
     const renamed = await this.#renamedCopy(name);
     if (renamed !== undefined && await this.store.get(name) === undefined) {
@@ -397,7 +397,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         await mirrors!.images.unmount(name);
         if (!await mirrors!.images.retire(volume)) throw refusal(name, "its disk image is missing");
       }
-      return await copies.setAside(volume, "was set aside");
+      return await copies.setAside(volume, "was set aside", isRenewal ? { nameAt: previousName } : {});
     }).finally(() => reserved.delete(name));
     if (keptAs === undefined) throw refusal(name, "it was removed meanwhile");
     await mirrors?.open(keptAs).catch((error) =>

@@ -290,12 +290,12 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /** Renames an outdated copy, registers it as a new volume, and returns its new name. The caller holds the lock of the old name. */
-  async setAside(volume: StoredVolume, reason: string): Promise<string> {
+  async setAside(volume: StoredVolume, reason: string, { nameAt = nameWithTime } = {}): Promise<string> {
     const { store, nowMs, log } = this.#options;
     const { name } = volume;
     let atMs = nowMs();
-    while (await store.get(nameWithTime(name, atMs)) !== undefined) atMs += 1_000;
-    const newName = nameWithTime(name, atMs);
+    while (await store.get(nameAt(name, atMs)) !== undefined) atMs += 1_000;
+    const newName = nameAt(name, atMs);
     await this.lock.run(newName, async () => {
       this.covers?.uncover(name);
       await store.rename(name, newName);

@@ -1,6 +1,6 @@
 /**
  * What a token with a scope can do with volumes: list its own, and create them with files. That is what `deploy` needs for
- * the folders of a project, and no more than the token's workloads can do.
+ * the folders of a project, and no more than the token's workloads can do. It can also renew anonymous volumes, as `down` does.
  *
  * @module
  */
@@ -13,6 +13,15 @@ export const VOLUME_FIELDS: FieldRules = [
     name: "free",
     // Otherwise every node would measure the volumes of others.
     sizes: ({ sizes, name }, scope) => void (sizes && requireOwn(name, scope)),
+  }),
+  rules(volume.SetAsideVolumeRequestSchema, {
+    name: ({ name, isRenewal }, scope) => {
+      requireOwn(name, scope);
+      if (!isRenewal || !name.includes("..")) {
+        throw denied("set aside", name, "only anonymous volumes can be renewed");
+      }
+    },
+    ...all("free", "node isRenewal"),
   }),
   rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
   rules(volume.ImportVolumeStartSchema, { name: ({ name }, scope) => requireOwn(name, scope), node: "free" }),

@@ -137,10 +137,10 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       } else await manager.removeVolume(name);
       return {};
     },
-    async setAside({ name }) {
+    async setAside({ name, isRenewal }) {
       const { usedBy } = await find(name);
       if (usedBy !== undefined) throw refusal("set aside", name, `workload ${usedBy} uses it`);
-      return { keptAs: await options.volumes.setAside(name) };
+      return { keptAs: await options.volumes.setAside(name, { isRenewal }) };
     },
     async checkRoom({ volumes }) {
       await options.volumes.checkRoom(

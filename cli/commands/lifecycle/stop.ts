@@ -10,6 +10,7 @@ import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
 import { liftUnneededBarrier } from "../apps/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
+import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
 import { deleteProjectVolumes } from "./service_volumes.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
@@ -79,7 +80,7 @@ async function removePart(
     ids: [],
     verb: "remove",
     options: { ...options, volumes: undefined },
-  });
+  }, { renewsVolumes: !options.volumes });
   if (code !== exitCode.ok) return code;
   if (options.volumes) {
     await deleteProjectVolumes(application, {
@@ -121,9 +122,19 @@ export async function findRemovable(
   return targets;
 }
 
-/** Removes applications and workloads. A service loses its replicas until the next deployment. Returns the exit code. */
-export async function removeTargets(targets: Targets): Promise<number> {
+/**
+ * Removes applications and workloads. A service loses its replicas until the next deployment. Unless volumes are deleted, the anonymous
+ * ones inside bind mounts are renewed. Returns the exit code.
+ */
+export async function removeTargets(
+  targets: Targets,
+  { renewsVolumes = !targets.options.volumes } = {},
+): Promise<number> {
   const { options } = targets;
+  const renewed: string[] = [];
+  for (const selection of renewsVolumes ? targets.selections : []) {
+    renewed.push(...await volumesToRenew(selection, targets));
+  }
   const apps = targets.api.client(AppService);
   const code = await perform(targets, {
     async *onServices({ application, services }, call) {
@@ -131,12 +142,21 @@ export async function removeTargets(targets: Targets): Promise<number> {
         await Array.fromAsync(apps.stop({ application, services, graceMs: options.grace }, call));
       }
       const replicas = Object.fromEntries(services.map((name) => [name, 0]));
-      yield* services.length > 0
+      const messages = services.length > 0
         ? apps.scale({ application, replicas }, call)
         : apps.remove({ application, removeVolumes: options.volumes }, call);
+      for await (const message of messages) {
+        // The agent reports the renewed volumes as kept, under names that they are about to lose.
+        if (message.event.case === "outcome") {
+          const { value } = message.event;
+          value.volumes = value.volumes.filter(({ name }) => !renewed.includes(name));
+        }
+        yield message;
+      }
     },
     onWorkload: (id) => removeWorkload(id, targets),
   });
+  if (code === exitCode.ok) await renewVolumes(renewed, targets);
   for (const { application } of targets.selections) await liftUnneededBarrier(application, targets);
   return code;
 }

@@ -2,6 +2,8 @@
 
 import { dirname } from "node:path";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { nestedAnonymousTargets } from "../../../../agent/spec/mount_sources.ts";
+import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { findApplication } from "../../../client/names.ts";
@@ -93,10 +95,11 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const named = projectsNamed(application.name, { projects, folders });
   // Who gives another name wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
-  const dataOf = (
-    project: DockerProject,
-  ) => [
-    ...volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
+  const renewed = renewedSinceMigration(deployment);
+  const copiesOf = (project: DockerProject) =>
+    volumeCopies({ application, project, docker }).filter(({ volume }) => !renewed.includes(volume));
+  const dataOf = (project: DockerProject) => [
+    ...copiesOf(project).map(({ volume, source: { Name } }) =>
       volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
     // A copy of such files could be damaged. writers.ts guards real paths.
@@ -107,12 +110,23 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   return project && {
     text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
     command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
-    copies: volumeCopies({ application, project, docker }).map(({ volume, source }) => ({
+    copies: copiesOf(project).map(({ volume, source }) => ({
       volume,
       path: source.Mountpoint,
     })),
     startedAtMs: Math.max(0, ...project.containers.map(({ State }) => Date.parse(State.StartedAt))),
   };
+}
+
+/** Returns the names of the anonymous volumes that `down` renews, if the project was migrated. Docker's content of these is obsolete. */
+function renewedSinceMigration({ project: { application }, known: { folders } }: Deployment): string[] {
+  const isMigrated = folders?.dockerMigration !== undefined ||
+    folders?.origins.some(({ kind, isIncomplete }) => kind === "docker" && !isIncomplete);
+  if (!isMigrated) return [];
+  return application.services.flatMap((service) =>
+    nestedAnonymousTargets(service, application.name)
+      .map((target) => serviceVolumeName({ application: application.name, service: service.name }, target))
+  );
 }
 
 /** Looks for the project's named volumes on the disk, because the engine does not answer. */

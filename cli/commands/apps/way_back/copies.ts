@@ -7,15 +7,11 @@ import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { retry } from "../../../../runtime/lib/retry.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { whenUnused } from "../../volumes/when_unused.ts";
 import type { Leaving } from "./leaving.ts";
 
 type Copying = Pick<Leaving, "known" | "root" | "api" | "io"> & { application: string; signal: AbortSignal };
-
-/** How often a call about a volume that is still in use is tried, and the pause between two attempts in milliseconds. */
-const ATTEMPTS = 30;
-const PAUSE_MS = 500;
 
 /** Returns the copies that are still to be installed, and adds them to `held`. Docker may have written to the others since. */
 export async function openCopies(
@@ -131,15 +127,7 @@ function announce({ destination }: PlainCopy, io: Leaving["io"]): Promise<void> 
   return io.err(formatLines([`copying the files for ${destination.path}`]));
 }
 
-/** Repeats a call about a volume, whose node rejects it while it is still removing the last replica, or ending a move or a backup. */
-function whenUnused<T>(call: () => Promise<T>, { io, signal }: Pick<Copying, "io" | "signal">): Promise<T> {
-  return retry(call, {
-    isRetryable: (error) => ConnectError.from(error).code === Code.FailedPrecondition,
-    maxAttempts: ATTEMPTS,
-    pause: () => io.sleep(PAUSE_MS, signal),
-  });
-}
-
+/** Yields the archive of a volume. */
 async function* archiveOf(
   { volume: name }: Destination,
   { api, io, signal }: Copying,

@@ -220,8 +220,8 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   name: string;
 
   /**
-   * "used": a deployed service mounts it. "unused": none does, for example after `down`. "set-aside": it has data that a restore or a
-   * failover has replaced. "deleted": only its backups exist.
+   * "used": a deployed service mounts it. "unused": none does, for example after `down`. "set-aside": it has data that a restore, a
+   * failover or a renewal has replaced. "deleted": only its backups exist.
    *
    * @generated from field: string state = 3;
    */

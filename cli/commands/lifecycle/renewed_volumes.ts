@@ -1,0 +1,44 @@
+/**
+ * Renews the anonymous volumes inside bind mounts, such as `/app/node_modules`, when their services are removed. Docker gives each new
+ * container an empty one, which is filled from the image. The old content is set aside, because it may be more than a copy of the image.
+ */
+
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { findApplication } from "../../client/names.ts";
+import { formatLines } from "../../output/mod.ts";
+import { whenUnused } from "../volumes/when_unused.ts";
+import type { Selection, Targets } from "./targets.ts";
+
+type Command = Pick<Targets, "api" | "io">;
+
+/** Returns the names of the volumes that the removal of these services renews. Must be called before that removal. */
+export async function volumesToRenew(
+  { application, services }: Selection,
+  { api }: Command,
+): Promise<string[]> {
+  const all = (await findApplication(api, application))?.services ?? [];
+  const removed = all.filter(({ name }) => services.length === 0 || services.includes(name));
+  // With `volumes_from`, a service that stays can have the volume too.
+  const kept = all.filter((service) => service.replicas > 0 && !removed.includes(service))
+    .flatMap(({ volumes }) => Object.keys(volumes));
+  return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));
+}
+
+/** Sets volumes aside, and prints their new names. A failure is only a warning, so that `down && up` still brings the services back. */
+export async function renewVolumes(names: readonly string[], { api, io }: Command): Promise<void> {
+  for (const name of names) {
+    const setAside = () => api.client(VolumeService).setAside({ name, isRenewal: true }, { timeoutMs: 0 });
+    const line = await whenUnused(setAside, { io })
+      .catch(api.failure(`Cannot renew the anonymous volume "${name}"`))
+      .then(
+        ({ keptAs }) =>
+          `the anonymous volume ${name} is filled from the image at the next start; ` +
+          `its old content is kept until you delete it with "hypercore volume remove ${keptAs}"`,
+        (error) =>
+          `warning: ${reasonOf(error)}. Its service keeps the old content at the next start; ` +
+          'to renew it then, repeat "down" and "up"',
+      );
+    await io.err(formatLines([line]));
+  }
+}
