@@ -10,6 +10,7 @@ import { reasonOf } from "../runtime/lib/errors.ts";
 import { programOf } from "./commands/program.ts";
 import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
 import { currentSpelling, meantCommand } from "./commands/spellings.ts";
+import { showingPaths } from "./commands/shown_paths.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { displayOf } from "./options/display.ts";
@@ -39,6 +40,7 @@ export async function run(args: readonly string[], given: Io): Promise<number> {
   const program = programOf(args[0], io, finish) ?? await wholeProgram();
   program.hook("preAction", (root, command) => {
     Object.assign(io, displayOf({ ...root.opts(), ...command.opts() }));
+    Object.assign(io, showingPaths(command, io));
     return applySettings(command, { io, wholeProgram });
   });
   program.commands.find((command) => command.name() === "backup")?.hook(

@@ -258,10 +258,13 @@ export async function startNode(
     endWorkloads,
     async shutDown() {
       cluster.events.emit(config.nodeName, { case: "member", value: SHUTDOWN_EVENT }, { isShared: true });
+      // Awaited last, so that a slow disk does not delay the hand-over.
+      const noted = scheduling.failback.noteShutdown();
       await network.entry.resign();
       await scheduling.moves.handOver();
       await manager.shutDown();
       await storage.shutDown();
+      await noted;
     },
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };

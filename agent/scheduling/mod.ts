@@ -30,6 +30,8 @@ import { openLogs } from "./logs/mod.ts";
 import { FailedStarts } from "./moves/failed_starts.ts";
 import { takeOverUnused } from "./moves/idle_takeovers.ts";
 import { type Moves, openFailback, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
+import type { Failback } from "./moves/failback.ts";
+import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
 import { requireCompleteVolumes } from "./apps/app_folders.ts";
@@ -83,6 +85,7 @@ export interface SchedulingWing {
   transfers: Transfers;
   placement: Placement;
   moves: Moves;
+  failback: Pick<Failback, "noteShutdown">;
   forwarding: Forwarding;
   apps: Apps;
 }
@@ -96,7 +99,10 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   const { manager, workloadSecrets } = options.workloads;
   const { attestations, clusterProofs } = options.trust;
   const { volumes, registers, backups, imageRecords } = options.storage;
-  const { transfers, placement, placement: { placer }, moves } = openPlacementAndMoves(node, options);
+  const { transfers, placement, placement: { placer }, moves, failback } = openPlacementAndMoves(
+    node,
+    options,
+  );
   const forwarding = stack.add(openForwarding({
     nodeName,
     cluster,
@@ -168,7 +174,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     calls,
     log,
   }));
-  return { desired, transfers, placement, moves, forwarding, apps };
+  return { desired, transfers, placement, moves, failback, forwarding, apps };
 }
 
 function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, options: SchedulingOptions) {
@@ -243,9 +249,10 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     log.info("moves", { note: text });
     cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });
   };
-  stack.add(openFailback({
+  const failback = stack.add(openFailback({
     nodeId: identity.nodeId,
     afterMs: config.failbackMs,
+    shutdowns: new PlannedShutdowns({ dataDir: config.dataDir, log }),
     core,
     network,
     locks,
@@ -276,5 +283,5 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
       log,
     }),
   );
-  return { transfers, placement, moves };
+  return { transfers, placement, moves, failback };
 }

@@ -11,7 +11,9 @@ import { printable } from "../output/mod.ts";
 import { type MountedCover, mountedCovers } from "../../runtime/volumes/mount_table.ts";
 
 /** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
-export function awayFolder({ files, projectDirectory, cwd }: ComposeInput): MountedCover | undefined {
+export function awayFolder(
+  { files, projectDirectory, cwd }: Pick<ComposeInput, "files" | "projectDirectory" | "cwd">,
+): MountedCover | undefined {
   if (Deno.build.os !== "linux") return undefined;
   return enteredFolder(
     resolve(cwd, files.at(0) ?? projectDirectory ?? "."),

@@ -30,7 +30,7 @@ export function parseDuration(text: string, bounds: { minMs: number; maxMs: numb
 }
 
 /** Maximum age that {@linkcode parseMoment} accepts, in milliseconds: ten years. */
-const MAX_AGO_MS = 10 * 366 * UNITS_MS.d;
+export const MAX_AGO_MS = 10 * 366 * UNITS_MS.d;
 
 /**
  * Parses a time such as `2026-12-01T10:00:00Z`, or an age such as `10m` (ten minutes ago), to milliseconds since the epoch. Times

@@ -124,12 +124,40 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     assert.deepEqual(overlapping, ["web:1"]);
   });
 
+  await step("cp --at restores a file to its path, and keeps the present one", async () => {
+    const env = `${cwd}/.env`;
+    write(env, "KEY=old");
+    Deno.chmodSync(env, 0o640);
+    Deno.chownSync(env, 1000, 1000);
+    assert.match(await cli("backup site"), new RegExp(`: ${cwd} on `));
+    assert.match(await cli("volume list"), new RegExp(`^${cwd} +n1 `, "m"));
+    assert.match(await cli("backups ."), / \.env$/m);
+    for (const number of [1, 2]) {
+      write(env, `KEY=${number}`);
+      assert.match(await cli(`cp --at 0s ./.env ${cwd}`), new RegExp(`kept as ${env}.~${number}~\n`));
+      assert.equal(Deno.readTextFileSync(`${env}.~${number}~`), `KEY=${number}`);
+    }
+    const { uid, mode } = Deno.statSync(env);
+    assert.deepEqual([Deno.readTextFileSync(env), uid, mode! & 0o777], ["KEY=old", 1000, 0o640]);
+    const rejections = {
+      [`latest .env ${cwd}/web.conf`]: /web.conf" exists/,
+      [`latest rows ${cwd}`]: /rows" exists/,
+      [`latest none ${dir}`]: /Cannot read "\S+\/site\/none" from the backup/,
+      [`yesterday .env ${dir}`]: /"\S+\/site": all its backups are newer/,
+      [`latest ../state.db ${cwd}`]: /state.db is not in a managed directory/,
+    };
+    for (const [line, reason] of Object.entries(rejections)) {
+      assert.match(await cli(`cp --at ${line}`, refused), reason);
+    }
+  });
+
   await step("a rollback and a removal lead back to no original", async () => {
     await cli("rollback site 1");
     await until("the old replicas have gone", () => site.mounts().join() === inVolume.join());
     assert.match(await cli("up --exclude-folder rows", { code: 2 }), /lies in the covered folder/);
     await cli("down --volumes");
-    assert.match(await cli("volume remove ./rows", refused), /an ordinary path in the covered folder/);
+    await cli(`cp --at latest .env ${dir}/while-down`);
+    assert.match(await cli("volume remove ./rows", refused), /is inside the managed directory/);
     assert.doesNotMatch(await cli("up"), /copying/);
     assert.equal(Deno.readTextFileSync(`${cwd}/rows/1`), "newest");
   });
@@ -188,6 +216,15 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
       assert.equal(Deno.readTextFileSync(`${await shop.dataOf(shop.cwd)}/rows/1`), "mended");
     });
   }
+
+  await step("a file is fetched by its path while the home node is down", async () => {
+    await n1[Symbol.asyncDispose]();
+    await until("n2 knows it", () => n2.running.cluster.core.unreachable([n1.identity.nodeId]).length > 0);
+    const api = `127.0.0.1:${n2.running.apiAddress.port}`;
+    const { code, err } = await runCli(["cp", "--api", api, "--at", "latest", `${cwd}/.env`, dir]);
+    assert.equal(code, 0, err);
+    assert.equal(Deno.readTextFileSync(`${dir}/.env`), "KEY=old");
+  });
 });
 
 Deno.test("each deployment fails while a covered folder has no backup", async () => {

@@ -92,7 +92,11 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   });
 
   await step("a plain project names its data, and does not start without it", async () => {
-    assert.match(await cli("checkout blog"), /its home stays \S+first on n1/);
+    assert.match(await cli("checkout blog"), /home stays (\S+first) on n1.*"hypercore checkout blog \1"/);
+    assert.match(
+      await cli("checkout blog", { node: n2, at: "wiki", answer: "n\n" }),
+      /This is only a copy[^]*Make \S+first on n2 its home\?/,
+    );
     assert.match(
       await cli("checkout blog second", { node: n2 }),
       /missing: \S+second\/data, whose files are at n1:\S+first\/data/,

@@ -42,7 +42,7 @@ const READ = words(`
   HistoryService/ListEvents HistoryService/ListIncidents
   IdentityService/Show
   ImageService/ListImages
-  LossService/Check LossService/GetOutage LossService/ListFindings LossService/ListForecasts
+  LossService/Check LossService/GetOutage LossService/GetRebootState LossService/ListFindings LossService/ListForecasts
   MirrorService/GetDefault
   NodeService/Info
   OffsiteService/Status

@@ -106,7 +106,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
   inventory: Pick<AppInventory, "down">;
-  appHomes: Pick<AppHomes, "of" | "absences">;
+  appHomes: Pick<AppHomes, "of" | "absences" | "checkoutCommand">;
   homes: Pick<HomeRecords, "nodes" | "former">;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
@@ -365,7 +365,7 @@ export class ClusterCheck {
       ...names.flatMap((each) => homeFindings(each, appHomes.of(each))),
       ...names.flatMap((each) => appHomes.absences(each).map((absence) => absenceFinding(each, absence))),
       ...homes.former().filter(({ application }) => application === (name ?? application)).map(
-        formerHomeFinding,
+        (former) => formerHomeFinding(former, appHomes.checkoutCommand(former.application)),
       ),
     ];
   }

@@ -29,7 +29,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     apps: { names: new Set() },
     homes: { nodes: () => [], former: () => [] },
     inventory: { down: () => new Map() },
-    appHomes: { absences: () => [], of: () => undefined },
+    appHomes: { absences: () => [], of: () => undefined, checkoutCommand: () => "" },
     appStates: { list: () => [] },
     core: { list: () => [] },
     settings: { differing: () => new Map() },

@@ -21,6 +21,7 @@ import type { Scope } from "../../rpc/scope.ts";
 import type { ClusterCheck, Report } from "./cluster_check.ts";
 import { isGone, type LossPlan } from "./core/loss_plan.ts";
 import { downNodes } from "./core/outage.ts";
+import { rebootState } from "./core/reboot_state.ts";
 import type { FindingList } from "./list/finding_list.ts";
 import type { Interest } from "./list/own_findings.ts";
 import type { Snapshots } from "./snapshots.ts";
@@ -50,6 +51,7 @@ export function lossService(
     },
     listForecasts: async (_request, { signal }) => responseOf({ findings: await list.forecasts(signal) }),
     getOutage: () => ({ nodes: downNodes(snapshots.take()) }),
+    getRebootState: () => rebootState(snapshots.take()),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
       // Not limited: there are a few steps for each workload and volume, and none must be dropped.

@@ -197,6 +197,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
       access: {
         check: { role: "read", scope: "request", filter: withoutRules },
         getOutage: { role: "read", scope: "any" },
+        getRebootState: { role: "read" },
         listFindings: { role: "read", scope: "any" },
         listForecasts: { role: "read" },
         planLoss: { role: "admin" },

@@ -41,7 +41,7 @@ const MAX_ASKED = 32;
 export interface SnapshotsOptions {
   core: Pick<ClusterCore, "nodes" | "list" | "reads" | "replicas" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
-  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf" | "hasCopies">;
+  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf" | "hasCopies" | "folders">;
   requestRecords: Pick<StoredRequests, "ofNode">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
@@ -118,7 +118,10 @@ export class Snapshots {
     for (const each of workloads) each.folderOwner = folderOwner(each.request, homes);
     return {
       nowMs: Date.now(),
-      homes: volumeRecords.homes.nodes(),
+      homes: volumeRecords.homes.nodes().map((home) => ({
+        ...home,
+        project: this.#options.apps.folders(home.application).home,
+      })),
       headcount: core.headcount,
       nodes,
       workloads,

@@ -56,7 +56,8 @@ export async function belongingsOf(context: RemovalContext, signal: AbortSignal)
       name,
       isMissing: path === undefined && !isMirrored,
     })),
-    homes: registers.records.homes.all().filter((home) => home.nodeId === nodeId),
+    homes: registers.records.homes.all().filter((home) => home.nodeId === nodeId)
+      .map((home) => ({ ...home, project: desired.apps.folders(home.application).home })),
     backups: backupRecords.places().filter((place) => place.nodeId === nodeId)
       .map(({ volume: id }) => ({ id, name: registers.records.get(id)?.name ?? id })),
     images: await loadedImages(context),

@@ -13,6 +13,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { namedNode, overlaps } from "../../spec/folders.ts";
 import type { Home } from "../../storage/volumes/home_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { checkoutCommand } from "../../spec/advice.ts";
 import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
 import type { AppStore } from "./app_store.ts";
 
@@ -58,6 +59,11 @@ export class AppHomes {
     });
   }
 
+  /** Returns the quoted command that makes a node the home node of an application, with the project's present path. */
+  checkoutCommand(application: string): string {
+    return checkoutCommand(application, this.#options.store.folders(application).home);
+  }
+
   /** Returns the folders that the other applications have covered. */
   sharedWith(application: string): SharedFolder[] {
     const { store, volumeRecords: { homes } } = this.#options;
@@ -100,7 +106,9 @@ export class AppHomes {
     if (holder === undefined) return `its volume ${volume} no longer exists`;
     const place = `its files are on ${holder.nodeName}`;
     if (home.isLost) {
-      return `${home.node} is lost, and ${place}; to choose a new home node, run "hypercore checkout ${home.application} DIR" as root on a node`;
+      return `${home.node} is lost, and ${place}; to choose a new home node, run ${
+        this.checkoutCommand(home.application)
+      } as root on a node`;
     }
     const isDown = core.unreachable([home.nodeId]).length > 0;
     if (holder.nodeId === home.nodeId) {
@@ -119,7 +127,7 @@ export class AppHomes {
   #wayBack(volume: string, { application, node }: Home): string {
     const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
     return service === undefined
-      ? `"hypercore checkout ${application} DIR" as root on ${node}`
+      ? `${this.checkoutCommand(application)} as root on ${node}`
       : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
   }
 }

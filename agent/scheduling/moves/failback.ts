@@ -17,11 +17,16 @@ import { type IdleTakeoverOptions, takeIdleVolumes } from "./idle_takeovers.ts";
 import { type GroupLookup, HomeGroups } from "./core/home_groups.ts";
 import { changeOf, type HomeServiceOptions } from "./home_service.ts";
 import { MOVES_AT_ONCE } from "./mover.ts";
+import type { PlannedShutdowns } from "./planned_shutdowns.ts";
 
 /** Interval at which the home looks for its groups, milliseconds. */
 const POLL_MS = 1_000;
 /** Maximum length of the reason for a failed move in the home's record. */
 const MAX_REASON_LENGTH = 512;
+/** Time after the agent's start before the first failback, in which the other nodes learn that it accepts workloads again; milliseconds. */
+const SETTLE_MS = 10_000;
+/** Time after the agent's start in which the records may still show a group at home that has failed over, milliseconds. */
+const STALE_MS = 60_000;
 
 export interface FailbackOptions
   extends IdleTakeoverOptions, Pick<HomeServiceOptions, "locks" | "mover" | "note"> {
@@ -32,6 +37,7 @@ export interface FailbackOptions
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   apps: GroupLookup & HomeServiceOptions["apps"];
+  shutdowns: Pick<PlannedShutdowns, "take" | "save">;
   log: Log;
 }
 
@@ -62,13 +68,19 @@ export class Failback implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** By {@linkcode keyOf}. */
   readonly #returns = new Map<string, Return>();
+  /** Keys of the groups that fail back without a wait, because the last shutdown of this machine was planned. */
+  #planned = new Set<string>();
+  /** By the monotonic clock, milliseconds. */
+  #startedMs = 0;
   #running: Promise<unknown> | undefined;
 
   constructor(options: FailbackOptions) {
     this.#options = options;
   }
 
-  start(): void {
+  async start(): Promise<void> {
+    this.#planned = new Set(await this.#options.shutdowns.take());
+    this.#startedMs = performance.now();
     this.#running = Promise.all([
       this.#repeat(() => this.#reviewAll(), "cannot record a failback"),
       this.#repeat(
@@ -76,6 +88,21 @@ export class Failback implements AsyncDisposable {
         "cannot take over volumes for a new home node",
       ),
     ]);
+  }
+
+  /**
+   * Lets the groups that this shutdown sends away fail back at once after the next boot, and those that a drain has moved. A group that is
+   * away after a failure keeps its wait. Call it before the hand-over, which cordons the node. Never throws.
+   */
+  noteShutdown(): Promise<void> {
+    const { nodeId, local, shutdowns, volumeRecords: { homes } } = this.#options;
+    const keys = homes.nodes().filter((home) => home.nodeId === nodeId).flatMap((home) =>
+      home.groups.filter((group) =>
+        !group.isAway || local.isCordoned || this.#planned.has(keyOf(group, home))
+      )
+        .map((group) => keyOf(group, home))
+    );
+    return shutdowns.save(keys);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -128,13 +155,17 @@ export class Failback implements AsyncDisposable {
   #review({ home, group: before }: GroupOfHome, away: Away): HomeGroup {
     const key = keyOf(before, home);
     const { failed, move } = this.#returns.get(key) ?? {};
+    if (failed !== undefined) this.#planned.delete(key);
     const seen = this.#whereabouts({ home, group: before }, away);
+    const upMs = performance.now() - this.#startedMs;
+    if (seen.isHome && move === undefined && upMs >= STALE_MS) this.#planned.delete(key);
     const group = observed(failed ?? before, seen, Date.now());
     if (move !== undefined) return group;
     const awaited = seen.isHome ? "" : awaitedBy(group, seen);
     if (failed !== undefined || awaited !== undefined) this.#returns.delete(key);
     if (awaited !== undefined) return { ...group, awaited, returnsAtMs: 0 };
-    const ms = waitMs(group, this.#options.afterMs);
+    const { afterMs } = this.#options;
+    const ms = seen.isPlanned ? Math.max(0, Math.min(SETTLE_MS, afterMs) - upMs) : waitMs(group, afterMs);
     const planned = this.#returns.getOrInsert(key, {
       dueMs: performance.now() + ms,
       atMs: Date.now() + ms,
@@ -167,6 +198,7 @@ export class Failback implements AsyncDisposable {
       isHome: (group.volumes.length > 0 ? volumes : replicas).length === 0,
       isMovedAway: homes.isMovedAway({ home, group }),
       isCordoned: local.isCordoned,
+      isPlanned: this.#planned.has(keyOf(group, home)),
       isWell: core.reads.conditions(nodeId).length + unreachable.length === 0,
       isInSync: volumes.filter(isMirrored).every((each) => isInSyncOn(each, nodeId)),
       isIdle: !group.isCovered && !replicas.some(canReturn),

@@ -158,9 +158,10 @@ export function openMoves(
 /** Brings volumes and replicas back whose home this node is, and sends others to theirs. */
 export function openFailback(
   options: FailbackOptions & HomeServiceOptions,
-): Feature {
+): Feature & Pick<Failback, "noteShutdown"> {
   const failback = new Failback(options);
   return {
+    noteShutdown: () => failback.noteShutdown(),
     start: () => failback.start(),
     [Symbol.asyncDispose]: () => failback[Symbol.asyncDispose](),
     peerApis: [peerApi(HomeService, { methods: homeService(options) })],

@@ -5,6 +5,7 @@ import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.t
 import type { AppFolders, Service, ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ProjectHome } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
+import { checkoutCommand } from "../advice.ts";
 import { overlaps } from "../folders.ts";
 import { mountName, mountsOf } from "../mount_sources.ts";
 import { belongsToNode } from "../system_paths.ts";
@@ -46,7 +47,9 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   if (folders.volumes.length > 0) {
     return from === undefined
       ? `${reason} without --no-in-place, or first turn its managed directories back into plain ones with "hypercore down --to-docker"`
-      : `${reason}, or change its home node with "hypercore checkout ${application} DIR"`;
+      : `${reason}, or change its home node with ${
+        checkoutCommand(application, isSameNode ? undefined : home)
+      }`;
   }
   if (isSameNode && !isDeployed && !request.exists(home.folder)) return undefined;
   if (request.isJob) return `${reason}, or first run "hypercore up" here`;

@@ -39,7 +39,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
 /** Runs `hypercore backups APP`. Prints its restore points, oldest first. */
 export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
-  const { moments, unreachable, offsite } = await restorePoints(application, {
+  const { moments, unreachable, offsite, coveredFolders } = await restorePoints(application, {
     action: `Cannot list the backups of "${application}"`,
     options,
     io,
@@ -48,7 +48,7 @@ export async function backups(given: string | undefined, options: Options, io: I
     formatTime(atMs),
     formatAge(Date.now() - Number(atMs)),
     offsite ? "offsite" : `${nodes.join(", ")}${isLost ? " (lost)" : ""}`,
-    someOf(volumes),
+    someOf(volumes.map((name) => coveredFolders[name] ?? name)),
   ]);
   await io.out(
     options.json

@@ -40,12 +40,46 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
   problems.push("shop/db.1 is unhealthy");
   const failed = await against({ apps }, ["restore", "shop"]);
   assert.deepEqual([failed.code, failed.err], [1, "The volumes are restored, but shop/db.1 is unhealthy\n"]);
-  for (const time of ["yesterday", "2026-02-30", "2026-13-01T00:00:00Z"]) {
+  for (const time of ["tomorrow", "2", "2026-02-30", "2026-13-01T00:00:00Z"]) {
     const refused = await against({ apps }, ["restore", "shop", "--at", time]);
     assert.equal(refused.code, 2);
     assert.match(refused.err, /is not a time such as/);
   }
   assert.deepEqual(asked, [atMs, 0n]);
+});
+
+Deno.test("--at takes ages and yesterday, besides times", async () => {
+  const asked: number[] = [];
+  const apps = {
+    listBackups: () => ({}),
+    restore: (request: { atMs: bigint }) => (asked.push(Number(request.atMs)), { atMs }),
+  };
+  for (const [time, minutes] of [["2h", 120], ["1h30m", 90], ["yesterday", 1_440], ["7d", 10_080]] as const) {
+    const beforeMs = Date.now();
+    await against({ apps }, ["restore", "shop", "--at", time]);
+    const nowMs = asked.pop()! + minutes * 60_000;
+    assert(beforeMs <= nowMs && nowMs <= Date.now(), time);
+  }
+  for (const time of ["2026-01-31", AT, "latest"]) await against({ apps }, ["restore", "shop", "--at", time]);
+  assert.deepEqual(asked, [Date.UTC(2026, 0, 31), Number(atMs), 0]);
+});
+
+Deno.test("apps and the commands for backups show a managed directory by its path", async () => {
+  const [volume, path] = ["shop.srv.shop--node", "/srv/shop"];
+  const managed = { ...moment, volumes: [volume] };
+  const apps = {
+    backup: () => ({ moment: managed }),
+    getFolders: () => ({ folders: { volumes: [{ volume, path }] } }),
+    listBackups: () => ({ moments: [managed], coveredFolders: { [volume]: path } }),
+    restore: () => ({ atMs, volumes: [{ name: volume, node: "n1" }] }),
+    acknowledge: () => ({ volumes: [volume] }),
+    list: () => ({ applications: [{ name: "shop", services: [{ copies: { [volume]: "n1 in sync" } }] }] }),
+  };
+  for (const line of ["backup shop", "backups shop", "restore shop --yes", "acknowledge shop", "apps"]) {
+    const { out } = await against({ apps }, line.split(" "));
+    assert(out.includes(path) && !out.includes(volume), out);
+    assert((await against({ apps }, [...line.split(" "), "--json"])).out.includes(volume));
+  }
 });
 
 Deno.test("restore asks if a restore point records no images, and --yes answers", async () => {

@@ -41,10 +41,12 @@ function addListCommand(parent: Command, name: string, { io, finish }: { io: Io;
   clientCommand(parent, name).description("list an application's backups, or the files in a backup")
     .addArgument(argument(
       "[app]",
-      "application name (default: the current project); or SERVICE:/path or VOLUME:/path to list files",
-      (text) => parsePlace(text) ?? parseName(text),
+      "application name (default: the current project); or ./path or SERVICE:/path to list files",
+      (text) => parsePlace(text) !== undefined || /^\.|\//.test(text) ? { source: text } : parseName(text),
     ))
-    .addOption(onlyFlag(parsed("--at <time>", "files of the newest backup up to this time", parseBackupTime)))
+    .addOption(
+      onlyFlag(parsed("--at <time>", "list files as of this time, such as 2h or yesterday", parseBackupTime)),
+    )
     .addOption(
       onlyFlag(new Option("--offsite", "list the offsite backups (default if the nodes have no backups)")),
     )
@@ -52,9 +54,9 @@ function addListCommand(parent: Command, name: string, { io, finish }: { io: Io;
     .action(async (subject, options) => {
       if (typeof subject === "object") {
         const { listBackupFiles } = await import("../workloads/backup_files.ts");
-        return finish(await listBackupFiles(subject, options, io));
+        return finish(await listBackupFiles(subject.source, options, io));
       }
-      if (options.at !== undefined) throw new UsageError("--at needs a path, such as web:/data");
+      if (options.at !== undefined) throw new UsageError("--at needs a path, such as ./data or web:/data");
       finish(await (await load()).backups(subject, options, io));
     });
 }
@@ -65,7 +67,11 @@ function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
   )
     .addOption(
       onlyFlag(
-        parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
+        parsed(
+          "--at <time>",
+          "restore as of this time, such as 2h or yesterday (default: latest)",
+          parseBackupTime,
+        ),
       ),
     )
     .addOption(

@@ -5,7 +5,7 @@
  */
 
 import { Argument, type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
-import type { Finish } from "../../exit.ts";
+import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   addLocalOptions,
@@ -120,8 +120,22 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
   )
     .argument("[app]", "only this application, or the workload with this name")
     .option("--all", "also show notes and forecasts that need no action")
+    .addOption(onlyFlag(new Option("--safe-to-reboot", "wait until any one node can reboot without harm")))
+    .addOption(onlyFlag(parsed(
+      "--timeout <duration>",
+      "how long --safe-to-reboot waits (default: 30m)",
+      (text) => parseDuration(text, { minMs: 0, maxMs: 7 * 86_400_000 }),
+    )))
     .addOption(jsonOption())
     .action(async (app, options) => {
+      if (options.safeToReboot) {
+        if (app !== undefined) {
+          throw new UsageError("--safe-to-reboot checks the whole cluster, so leave out the name");
+        }
+        const { waitUntilSafeToReboot } = await import("./safe_to_reboot.ts");
+        return finish(await waitUntilSafeToReboot(options, io));
+      }
+      if (options.timeout !== undefined) throw new UsageError("--timeout needs --safe-to-reboot");
       const { check } = await import("./check.ts");
       finish(await check(app, options, io));
     });

@@ -73,7 +73,8 @@ export async function upgradeAll(options: UpgradeAllOptions, io: Io): Promise<nu
   return exitCode.ok;
 }
 
-async function readCluster(api: Api, signal?: AbortSignal): Promise<ClusterView> {
+/** Asks the agent for the members and the volumes. Throws the errors of its API. */
+export async function readCluster(api: Api, signal?: AbortSignal): Promise<ClusterView> {
   const call = { signal, timeoutMs: CHECK_TIMEOUT_MS };
   const [{ members }, { nodes: down }, { volumes, missing }] = await Promise.all([
     api.client(ClusterAdminService).members({}, call),

@@ -1,8 +1,8 @@
 import { resolve } from "node:path";
-import { isWithin } from "../../../agent/spec/mounts.ts";
-import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { DirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { realPath } from "../../compose/reaches.ts";
+import { coveredFolders, enteredFolder } from "../../compose/covered_folders.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -10,6 +10,15 @@ import { printable } from "../../output/mod.ts";
 
 /** No name of a volume has this form. */
 const PATH = /^[./]/;
+
+/** A path at or below a managed directory. */
+export interface ManagedPath {
+  volume: string;
+  /** Absolute path of the managed directory. */
+  directory: string;
+  /** Relative to `directory`; empty for the directory itself. */
+  rest: string;
+}
 
 /**
  * Returns the name of a volume that the user has given by that name, or by the path of its covered folder. Throws
@@ -20,19 +29,45 @@ export async function findVolume(
   { options, io }: { options: ClientOptions; io: Io },
 ): Promise<string> {
   if (!PATH.test(text)) return text;
-  const api = connectApi(options, io);
   const action = `Cannot find the volume of "${printable(text)}"`;
-  const refuse = (reason: string) => new CommandError(printable(`${action}: ${reason}`, Infinity));
+  const { volume, directory, rest } = await findManagedPath(text, { action, options, io });
+  if (rest === "") return volume;
+  const reason = `it is inside the managed directory ${directory}. Name that directory to act on all of it`;
+  throw new CommandError(printable(`${action}: ${reason}`, Infinity));
+}
+
+/**
+ * Finds the managed directory that contains a host path. The path need not exist, and the directory may be unavailable or on another
+ * node. Throws {@linkcode CommandError}, whose message begins with `action`.
+ */
+export async function findManagedPath(
+  text: string,
+  { action, options, io }: { action: string; options: ClientOptions; io: Io },
+): Promise<ManagedPath> {
+  const api = connectApi(options, io);
+  const reject = (reason: string) => new CommandError(printable(`${action}: ${reason}`, Infinity));
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
-  const path = realPath(resolve(io.cwd(), text));
-  const found = volumes.filter(({ folder }) => folder !== "" && isWithin(path, folder));
-  // A name is listed again for the backups of a former volume.
-  const names = [...new Set(found.map(({ name }) => name))];
-  if (names.length === 0) throw refuse('it is no covered folder; "hypercore volume list" shows the names');
-  if (names.length > 1) throw refuse(`it is in ${names.join(" and ")}; name one of these`);
-  const [{ name, folder }] = found;
-  if (folder === path) return name;
-  throw refuse(
-    `it is an ordinary path in the covered folder ${folder}; name that folder to act on all of it`,
+  const directories = Object.entries(directoryPaths(volumes)).map(([volume, path]) => ({ volume, path }));
+  const absolute = resolve(io.cwd(), text);
+  const entered = enteredFolder(absolute, directories);
+  if (entered === undefined) {
+    throw reject(`${absolute} is not in a managed directory. "hypercore volume list" shows all volumes`);
+  }
+  const { path: directory, rest } = entered;
+  // Applications with different home nodes can have the same path. The one that is mounted on this machine is meant.
+  const candidates = directories.filter(({ path }) => path === directory).map(({ volume }) => volume);
+  const mounted = coveredFolders().find(({ path }) => path === directory);
+  const local = candidates.filter((volume) => volume.split(".")[0] === mounted?.application);
+  const names = local.length > 0 ? local : candidates;
+  if (names.length > 1) {
+    throw reject(`several nodes have ${directory}. Name one of the volumes ${names.join(" and ")}`);
+  }
+  return { volume: names[0], directory, rest };
+}
+
+/** Returns the paths of those volumes that are managed directories. */
+export function directoryPaths(volumes: readonly Pick<Volume, "name" | "folder">[]): DirectoryPaths {
+  return Object.fromEntries(
+    volumes.filter(({ folder }) => folder !== "").map(({ name, folder }) => [name, folder]),
   );
 }

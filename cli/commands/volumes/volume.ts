@@ -1,3 +1,4 @@
+import { withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import {
@@ -31,7 +32,7 @@ import {
 } from "../../../runtime/lib/wording/repeats.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
 import { isOfCoveredFolder } from "../../../runtime/volumes/generated_names.ts";
-import { findVolume } from "./paths.ts";
+import { directoryPaths, findVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const CHUNK_BYTES = 262_144;
@@ -46,10 +47,12 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
   if (options.json) {
     await io.out(`${JSON.stringify(volumes.map((volume) => volumeJson(volume, operations)), null, 2)}\n`);
   } else {
-    const shown = volumes.toSorted((a, b) => compareTexts(a.name, b.name));
+    const paths = directoryPaths(volumes);
+    const shown = volumes.toSorted((a, b) => compareTexts(a.folder || a.name, b.folder || b.name));
+    const lines = [...copyLines(shown), ...operationLines(operations)];
     await io.out(volumeTable(shown, terminalWidth(io)));
     await io.out(
-      formatLines([...copyLines(shown), ...operationLines(operations)]),
+      formatLines(lines.map((line) => withDirectoryPaths(line, paths))),
     );
   }
   return isComplete ? exitCode.ok : exitCode.failed;
@@ -255,10 +258,10 @@ function volumeTable(volumes: readonly Volume[], width: number | undefined): str
   return formatTable(
     ["NAME", "NODE", "WORKLOAD", "PATH", "BACKUP", ...hasCopies ? ["COPIES"] : [], "STATUS"],
     volumes.map((volume) => [
-      volume.name,
+      volume.folder || volume.name,
       volume.node,
       volume.workload,
-      volume.folder || volume.target,
+      volume.target,
       volume.backups.length === 0 ? "" : formatAge(Date.now() - Number(volume.backups.at(-1)!.atMs)),
       ...hasCopies ? [inSync(volume)] : [],
       statusOf(volume),

@@ -116,7 +116,7 @@ Deno.test("volumes are backed up and restored, and the new volume is printed", a
   assert.deepEqual([restored.out, restored.err], ["pg2\n", "as of 2026-01-31T12:00:00.000Z, on n1\n"]);
   assert.equal((await runCli(["volume", "remove", "pg", "--backups", ...at])).out, "pg\n");
   assert.deepEqual(calls, ["create pg ", `restore pg ${atMs + 1_800_000n} pg2`, "remove pg"]);
-  assert.match((await runCli(["volume", "restore", "pg", "--at", "yesterday", ...at])).err, /is not a time/);
+  assert.match((await runCli(["volume", "restore", "pg", "--at", "tomorrow", ...at])).err, /is not a time/);
   const spawn = ["spawn", "--image", "a", "--volume", "pg:/data", "--backup"];
   assert.match((await runCli([...spawn, "keep=3"])).err, /every=TIME is missing/);
   assert.match((await runCli([...spawn, "every=1s"])).err, /"1s" is not between/);

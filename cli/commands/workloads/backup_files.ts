@@ -1,6 +1,7 @@
 /** Lists and copies single files of a backup. */
 
-import { posix } from "node:path";
+import { posix, resolve } from "node:path";
+import { type DirectoryPaths, withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
 import {
   type BackupFile,
   BackupFileService,
@@ -11,6 +12,7 @@ import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
+import { enteredFolder } from "../../compose/covered_folders.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -18,7 +20,9 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
+import { awayFolder } from "../away_folder.ts";
 import { resolveNames } from "../project.ts";
+import { findManagedPath } from "../volumes/paths.ts";
 import {
   type Copy,
   type CopyOptions,
@@ -40,19 +44,34 @@ export interface BackupChoice {
   offsite?: true;
 }
 
-/** Runs `hypercore backups SOURCE:/PATH`. Prints the entries of a folder as they arrive, or one file. */
+/** The file or directory of a backup that the user has named. */
+interface Source {
+  request: { source: string; path: string; atMs: bigint; offsite?: true };
+  /** The name that a copy gets in a target directory. */
+  name: string;
+  /** The absolute path, if the user has named a path in a managed directory. */
+  hostPath?: string;
+  /** That managed directory. */
+  directories: DirectoryPaths;
+}
+
+/**
+ * Runs `hypercore backup list SOURCE:/PATH`, or the same with a path in a managed directory. Prints the entries of a directory as they
+ * arrive, or one file.
+ */
 export async function listBackupFiles(
-  from: CopyEndpoint,
+  source: string,
   options: ClientOptions & BackupChoice & { json?: true },
   io: Io,
 ): Promise<number> {
-  const request = await requestFor(from, options, io);
+  const action = `Cannot list "${printable(source)}"`;
+  const from = await findSource(source, { action, options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   let selected: SelectedBackup | undefined;
   try {
     for await (
-      const { backup, files } of api.client(BackupFileService).list(request, interrupt.callOptions)
+      const { backup, files } of api.client(BackupFileService).list(from.request, interrupt.callOptions)
     ) {
       selected = backup!;
       const lines = options.json
@@ -61,8 +80,7 @@ export async function listBackupFiles(
       await io.out(lines);
     }
   } catch (error) {
-    const action = `Cannot list "${printable(`${from.id}:${from.path}`)}"`;
-    throw interrupt.error(action, () => apiError(action, api, error));
+    throw interrupt.error(action, () => withPaths(apiError(action, api, error), from));
   }
   if (!options.json) await io.err(backupLine(selected!));
   return exitCode.ok;
@@ -70,49 +88,48 @@ export async function listBackupFiles(
 
 /**
  * Runs `hypercore cp --at TIME SOURCE:/PATH TARGET`. The target is a local path, `-` for a tar archive, or a path in a workload. Unlike
- * other copies it replaces nothing, because what exists is probably newer, and may be in no backup.
+ * other copies it overwrites nothing, because what exists is probably newer, and may be in no backup. A file of a managed directory can be
+ * restored to its own path, and the present file is then kept under another name.
  */
 export async function copyFromBackup(
   { source, target }: { source: string; target: string },
   options: CopyOptions & BackupChoice,
   io: Io,
 ): Promise<number> {
-  const [from, to] = [parsePlace(source), parsePlace(target)];
-  if (from === undefined) {
-    throw new UsageError(
-      "--at and --offsite need a source in a service or volume, such as web:/data/file or VOLUME:/file",
-    );
+  if (source === "-") {
+    throw new UsageError("--at and --offsite need a file as the source, such as ./.env or web:/data/file");
   }
-  const request = await requestFor(from, options, io);
+  const action = `Cannot copy "${printable(source)}" to "${printable(target)}"`;
+  const to = parsePlace(target);
+  const from = await findSource(source, { action, options, io });
+  const { request, name } = from;
   const api = connectApi(options, io);
   if (to !== undefined) [to.id] = await resolveNames([to.id], { options, io });
   using interrupt = untilInterrupted(io);
   const ended = new AbortController();
   const signal = AbortSignal.any([interrupt.signal, ended.signal]);
   const copy = { api, io, keepsOwners: options.archive === true, signal };
-  const action = `Cannot copy "${printable(source)}" to "${printable(target)}"`;
   try {
-    const name = lastPart(from.path);
     const destination = to !== undefined
       ? await inWorkload(to, { name, copy })
       : target === "-"
       ? standardOutput(name, io)
-      : await onThisMachine(target, { name, copy });
+      : await onThisMachine(target, { from, copy });
     const responses = api.client(BackupFileService)
       .read({ ...request, name: destination.name }, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
     const { backup, isFolder }: ReadBackupFilesResponse = (await responses.next()).value;
     if (destination.needsFolder && !isFolder) throw new LocalError(`there is no directory "${target}"`);
     {
       await using _progress = showProgress(api, { io, volume: backup!.volume, kinds: ["backup-read"] });
-      await destination.write({ [Symbol.asyncIterator]: () => responses });
+      await destination.write({ [Symbol.asyncIterator]: () => responses }, { isFolder });
     }
-    await io.err(backupLine(backup!));
+    await io.err(backupLine(backup!) + formatLines(destination.report?.() ?? []));
     return exitCode.ok;
   } catch (error) {
     if (error instanceof LocalError) {
       throw new CommandError(`${action}: ${error.message}`, exitCode.failed, { cause: error });
     }
-    throw interrupt.error(action, () => apiError(action, api, error));
+    throw interrupt.error(action, () => withPaths(apiError(action, api, error), from));
   } finally {
     ended.abort();
   }
@@ -124,7 +141,9 @@ interface Destination {
   name: string;
   /** Whether the target is a new path that ends with a slash. */
   needsFolder: boolean;
-  write(archive: AsyncIterable<{ data: Uint8Array }>): Promise<void>;
+  write(archive: AsyncIterable<{ data: Uint8Array }>, content: { isFolder: boolean }): Promise<void>;
+  /** Returns the lines that tell the user what `write` has done. */
+  report?(): string[];
 }
 
 function standardOutput(name: string, io: Io): Destination {
@@ -134,26 +153,77 @@ function standardOutput(name: string, io: Io): Destination {
   return { name, needsFolder: false, write: (archive) => writeArchive(archive, io) };
 }
 
-/** Returns a local destination, which appears only once it is complete. `name` is that of the source. */
+/** Returns a local destination, which appears only once it is complete. */
 async function onThisMachine(
   target: string,
-  { name, copy }: { name: string; copy: Copy },
+  { from: { name, hostPath, directories }, copy }: { from: Source; copy: Copy },
 ): Promise<Destination> {
+  const cwd = copy.io.cwd();
+  const away = awayFolder({ files: [target], cwd });
+  if (away !== undefined) {
+    throw new LocalError(
+      `the managed directory ${away.path} is unavailable on this node. Choose a target outside it`,
+    );
+  }
   const { type, directory, path: given } = await local(localTarget(target));
   const path = type === "directory" ? `${given.replace(/\/+$/, "")}/${name}` : given;
+  const entered = enteredFolder(resolve(cwd, path), Object.values(directories).map((path) => ({ path })));
+  const isOwnPath = entered !== undefined && posix.resolve(entered.path, entered.rest) === hostPath;
+  const needsFolder = type === "nothing" && target.endsWith("/");
+  if (isOwnPath) return { ...inPlace(path, { directory, copy }), needsFolder };
   const requireFree = async () => {
     if (await local(Deno.lstat(path).catch(ignoreMissing))) throw taken(path);
   };
   await requireFree();
   return {
     name: lastPart(path),
-    needsFolder: type === "nothing" && target.endsWith("/"),
+    needsFolder,
     write: (archive) =>
       withExtracted(archive, { ...copy, directory }, async (draft) => {
         await requireFree();
         await local(Deno.rename(`${draft}/${lastPart(path)}`, path));
       }),
   };
+}
+
+/**
+ * Returns the destination for a file or directory that goes back to its own path. An existing file is kept under a numbered name, as
+ * with `cp --backup=numbered`. An existing directory is rejected, because running services would go on using the renamed one.
+ */
+function inPlace(path: string, { directory, copy }: { directory: string; copy: Copy }): Destination {
+  // Services must be able to read the file as before, and a secret must stay private.
+  const extraction = { ...copy, directory, keepsOwners: Deno.uid() === 0, keepsModes: true };
+  const findPresent = async (isFolder: boolean) => {
+    const present = await local(Deno.lstat(path).catch(ignoreMissing));
+    if (present !== undefined && (isFolder || present.isDirectory)) throw taken(path);
+    return present;
+  };
+  let keptAs: string | undefined;
+  return {
+    name: lastPart(path),
+    needsFolder: false,
+    async write(archive, { isFolder }) {
+      await findPresent(isFolder);
+      await withExtracted(archive, extraction, async (draft) => {
+        if (await findPresent(isFolder)) keptAs = await local(linkNumbered(path));
+        await local(Deno.rename(`${draft}/${lastPart(path)}`, path));
+      });
+    },
+    report: () => [`Restored ${path}.${keptAs ? ` The file that it replaced is kept as ${keptAs}` : ""}`],
+  };
+}
+
+/** Gives a file the first free name of the form `PATH.~N~` as a second name, and returns that name. */
+async function linkNumbered(path: string): Promise<string> {
+  for (let number = 1;; number++) {
+    const name = `${path}.~${number}~`;
+    try {
+      await Deno.link(path, name);
+      return name;
+    } catch (error) {
+      if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+    }
+  }
 }
 
 /** Returns a destination in a running workload, where files keep their owners. `name` is that of the source. */
@@ -197,9 +267,30 @@ function taken(path: string): LocalError {
   );
 }
 
-async function requestFor({ id, path }: CopyEndpoint, options: ClientOptions & BackupChoice, io: Io) {
-  const [source] = await resolveNames([id], { options, io, isReadOnly: true });
-  return { source, path, atMs: BigInt(options.at ?? 0), offsite: options.offsite };
+/** Resolves `SERVICE:/PATH`, `VOLUME:/PATH`, or a host path in a managed directory. Throws {@linkcode CommandError}. */
+async function findSource(
+  text: string,
+  { action, options, io }: { action: string; options: ClientOptions & BackupChoice; io: Io },
+): Promise<Source> {
+  const choice = { atMs: BigInt(options.at ?? 0), offsite: options.offsite };
+  const place = parsePlace(text);
+  if (place !== undefined) {
+    const [source] = await resolveNames([place.id], { options, io, isReadOnly: true });
+    return { request: { source, path: place.path, ...choice }, name: lastPart(place.path), directories: {} };
+  }
+  const { volume, directory, rest } = await findManagedPath(text, { action, options, io });
+  const hostPath = posix.resolve(directory, rest);
+  return {
+    request: { source: volume, path: `/${rest}`, ...choice },
+    name: lastPart(hostPath),
+    hostPath,
+    directories: { [volume]: directory },
+  };
+}
+
+/** Returns an agent's error with the path that the user knows instead of the volume's name. */
+function withPaths(error: CommandError, { directories }: Source): CommandError {
+  return new CommandError(withDirectoryPaths(error.message, directories), error.code, { cause: error.cause });
 }
 
 function backupLine({ atMs, node }: SelectedBackup): string {

@@ -160,7 +160,11 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     .option("-a, --archive", "preserve the files' owners and all permission bits")
     .addOption(
       onlyFlag(
-        parsed("--at <time>", 'copy from the newest backup up to this time, or "latest"', parseBackupTime),
+        parsed(
+          "--at <time>",
+          "copy from a backup as of this time, such as 2h, yesterday or latest",
+          parseBackupTime,
+        ),
       ),
     )
     .addOption(onlyFlag(new Option("--offsite", "copy from an offsite backup")))

@@ -35,6 +35,39 @@ export const OF_HOMES = {
       assert.equal(siteHost(world).name, holder.name);
     },
   },
+  "the machines are rebooted by the guide, and the home gets the database back at once": {
+    maxWaitMs: FAILOVER_MS,
+    maxStarts: 6,
+    keepsUnsynced: true,
+    async story(world, { holder, mirror, third }) {
+      await makeHome(world, holder);
+      await moveIn(world, holder);
+      using _single = watchSingle(world);
+      for (const machine of [holder, mirror, third]) {
+        await reboot(world, machine);
+        await untilSafeToReboot(machine);
+        assert(world.database.primary === holder, "the database is not at home");
+        assert.equal(siteHost(world).name, holder.name);
+        assert(world.database.copies.length > 1, "the database has one copy");
+      }
+    },
+  },
+  "the home fails after a planned reboot, and is rebooted during its wait": {
+    maxWaitMs: FAILOVER_MS,
+    maxStarts: 4,
+    keepsUnsynced: true,
+    async story(world, { holder, third }) {
+      await makeHome(world, holder);
+      await reboot(world, holder);
+      await untilSafeToReboot(holder);
+      await failOver(world, holder);
+      const { code, out } = await third.run("check --safe-to-reboot --timeout 2m");
+      assert.match(out, /"shop" has not yet failed back to n\d/);
+      assert.equal(code, 1);
+      await reboot(world, holder);
+      await returnsAfter(world, { home: holder, waitMs: failbackMs });
+    },
+  },
   "a home without covered folders fails twice": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 4,
@@ -338,6 +371,23 @@ async function failOver(world: World, machine: Machine): Promise<void> {
   machine.powerOff();
   await world.pass(2 * FAILOVER_MS);
   machine.start();
+}
+
+/** Shuts a machine down in order, and boots it. */
+async function reboot(world: World, machine: Machine): Promise<void> {
+  await machine.stopAgent({ isShutdown: true });
+  machine.powerOff();
+  await world.pass(FAILOVER_MS);
+  const other = world.machines.find((each) => each !== machine)!;
+  const { out } = await other.run("check --safe-to-reboot --timeout 0s");
+  assert.match(out, new RegExp(`not safe.*\n  node ${machine.name} `));
+  machine.start();
+}
+
+/** Fails the round unless the cluster has recovered long before an ordinary failback would begin. */
+async function untilSafeToReboot(machine: Machine): Promise<void> {
+  const { code, out, err } = await machine.run(`check --safe-to-reboot --timeout ${failbackMs / 2}ms`);
+  assert.equal(code, 0, err + out);
 }
 
 async function staysAway(world: World, { home, waitMs }: { home: Machine; waitMs: number }): Promise<void> {

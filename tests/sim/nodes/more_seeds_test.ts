@@ -34,3 +34,10 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "restores are interrupted",
   ]);
 });
+
+Deno.test("a home node fails back at once after a planned reboot, and only then", async () => {
+  await survive(0, [
+    "the machines are rebooted by the guide, and the home gets the database back at once",
+    "the home fails after a planned reboot, and is rebooted during its wait",
+  ]);
+});

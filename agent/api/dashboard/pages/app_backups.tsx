@@ -48,7 +48,7 @@ export function AppBackups({ application }: { application: string }) {
           <RestorePoint
             key={String(moment.atMs)}
             application={application}
-            moment={moment}
+            moment={{ ...moment, volumes: moment.volumes.map((name) => value.coveredFolders[name] ?? name) }}
             folders={moment.volumes.flatMap((name) => value.coveredFolders[name] ?? [])}
           />
         ))}

@@ -23,8 +23,8 @@ export function homeFindings(application: string, home: AppHome | undefined): Fi
   });
 }
 
-/** Returns the warning about the failing mounts that a former home keeps. */
-export function formerHomeFinding({ application, node, folders }: CoveringNode): Finding {
+/** Returns the warning about the failing mounts that a former home keeps. `checkout` is the quoted command that makes it the home again. */
+export function formerHomeFinding({ application, node, folders }: CoveringNode, checkout: string): Finding {
   return {
     status: "warning",
     topic: "folder",
@@ -33,8 +33,7 @@ export function formerHomeFinding({ application, node, folders }: CoveringNode):
     text: `${node} is no longer its home node, so every access to ${
       someOf(folders.map(({ path }) => path))
     } fails there`,
-    remedy:
-      `as root on ${node}, "hypercore checkout ${application} FOLDER" makes ${node} the home node again. Or ` +
+    remedy: `as root on ${node}, ${checkout} makes ${node} the home node again. Or ` +
       `"hypercore volume remove ${folders[0].path}" frees that path, and deletes no data`,
   };
 }

@@ -22,6 +22,7 @@ import {
 } from "./snapshot.ts";
 import { chooseOutdated, minimumsToLower, unusedCopies } from "./lost_copies.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
+import { checkoutCommand } from "../../../spec/advice.ts";
 
 /** What becomes of a volume of a lost node. Without `atMs`, `movedTo` and `mirror`, its data is gone. */
 export interface VolumePlan {
@@ -123,8 +124,10 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       ),
       ...groups.flatMap(groupWarnings),
       ...downApplicationWarnings(snapshot, lost),
-      ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application }) =>
-        `${application} loses its home; for a new one, run "hypercore checkout ${application} FOLDER" as root on a node`
+      ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application, project }) =>
+        `${application} loses its home; for a new one, run ${
+          checkoutCommand(application, project)
+        } as root on a node`
       ),
       ...lowered.map(({ register, count }) => loweredWarning(register, count)),
     ],

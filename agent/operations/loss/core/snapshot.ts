@@ -43,7 +43,9 @@ export interface Snapshot {
   /** The volumes of the applications that are down, by application; absent unless a plan needs them. */
   downApplications?: ReadonlyMap<string, readonly { id: string; name: string }[]>;
   /** The homes of applications; none if absent. */
-  homes?: readonly Pick<Home, "application" | "nodeId" | "isLost" | "groups">[];
+  homes?: readonly (Pick<Home, "application" | "nodeId" | "isLost" | "groups"> & {
+    project?: { folder: string };
+  })[];
 }
 
 /** A node of a {@linkcode Snapshot}. */

@@ -6,6 +6,7 @@ import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/
 import { isInGroup } from "../../../scheduling/moves/core/home_groups.ts";
 import { isPortable } from "../../../spec/folders.ts";
 import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
+import { checkoutCommand } from "../../../spec/advice.ts";
 import { entryNodes } from "./entry_findings.ts";
 import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
@@ -106,12 +107,12 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
 
 /** Returns the node to which a workload returns, whose home that is, and whether something keeps its group there. */
 function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Cluster) {
-  for (const { application, nodeId, isLost, groups } of homes) {
+  for (const { application, nodeId, isLost, groups, project } of homes) {
     const group = groups.find((each) => isInGroup(request, each));
     const node = nodes.get(nodeId);
     if (isLost || group === undefined || node === undefined) continue;
     const isTied = workloads.some((each) => isInGroup(each.request, group) && !isPortable(each.request));
-    return { node, application, isTied };
+    return { node, application, project, isTied };
   }
 }
 
@@ -123,7 +124,9 @@ function placementAdvice({ name, hosts, workload, cluster }: Scene, target: Node
   if (!hosts.includes(home.node)) return `${moveTo(home.node)} once that node, its home node, is healthy`;
   return home.isTied
     ? `send its clients to ${home.node.name}, which it cannot leave`
-    : `make ${target.name} its home node with "hypercore checkout ${home.application} FOLDER" as root there`;
+    : `make ${target.name} its home node with ${
+      checkoutCommand(home.application, home.project)
+    } as root there`;
 }
 
 /** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */

@@ -17,7 +17,7 @@ import {
   someOf,
   type WorkloadInfo,
 } from "../../loss/core/snapshot.ts";
-import { adviseEndOfHome, adviseNodeLost } from "../../../spec/advice.ts";
+import { adviseEndOfHome, adviseNodeLost, checkoutCommand } from "../../../spec/advice.ts";
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
 /** Smallest cluster that has a majority after a failure. */
@@ -44,7 +44,11 @@ export interface Belongings {
   /** The volumes that it holds. */
   volumes: readonly { name: string; isMissing: boolean }[];
   /** The applications whose home it is; none if absent. */
-  homes?: readonly { application: string; folders: readonly { path: string }[] }[];
+  homes?: readonly {
+    application: string;
+    folders: readonly { path: string }[];
+    project?: { folder: string };
+  }[];
   /** The volumes whose backups it stores. */
   backups: readonly { id: string; name: string }[];
   /** Its images that no registry has. */
@@ -75,12 +79,12 @@ export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
   const plan: RemovalPlan = { changes: [], obstacles: memberObstacles(snapshot, self), transfers: [] };
   if (plan.obstacles.length > 0) return plan;
   const scene = { snapshot, own, self, others };
-  for (const { application, folders } of own.homes ?? []) {
+  for (const { application, folders, project } of own.homes ?? []) {
     plan.obstacles.push(
       `${application} has ${
         someOf(folders.map(({ path }) => path))
       } covered on it; make another node its home with ` +
-        `"hypercore checkout ${application} FOLDER" there; or, ${adviseEndOfHome(self.name)}`,
+        `${checkoutCommand(application, project)} there; or, ${adviseEndOfHome(self.name)}`,
     );
   }
   placeUsers(plan, scene);

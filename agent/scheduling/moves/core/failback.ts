@@ -10,6 +10,9 @@ import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 export const DAY_MS = 86_400_000;
 /** First delay after a failed move to a new home, milliseconds. */
 export const RETRY_MS = 10_000;
+/** A machine with more planned shutdowns than this in {@linkcode SHUTDOWN_WINDOW_MS} is flapping, as when it overheats. */
+export const MAX_PLANNED_SHUTDOWNS = 3;
+export const SHUTDOWN_WINDOW_MS = 3_600_000;
 
 /** What the home sees of a group. */
 export interface Whereabouts {
@@ -17,6 +20,8 @@ export interface Whereabouts {
   /** Whether an operator has moved it away. */
   isMovedAway: boolean;
   isCordoned: boolean;
+  /** Whether a planned shutdown of the home node has sent it away. */
+  isPlanned: boolean;
   /** Whether the home has no condition, and reaches the holder. */
   isWell: boolean;
   /** Whether the home has copies in sync of those volumes that are mirrored. */
@@ -28,7 +33,8 @@ export interface Whereabouts {
 /** Returns what the home remembers of a group after it has seen this. `nowMs` is in milliseconds since the epoch. */
 export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): HomeGroup {
   if (!seen.isHome) {
-    const hasFailed = group.arrivedAtMs > 0 && !group.isAway && !seen.isMovedAway && !seen.isCordoned;
+    const isIntended = seen.isMovedAway || seen.isCordoned || seen.isPlanned;
+    const hasFailed = group.arrivedAtMs > 0 && !group.isAway && !isIntended;
     return { ...group, isAway: true, failures: group.failures + Number(hasFailed) };
   }
   const isFirst = group.arrivedAtMs === 0;
@@ -57,4 +63,15 @@ export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): n
 /** Returns a group after a move that has failed. `before` is the group before that move, which may have brought it home for a moment. */
 export function afterFailedMove(before: HomeGroup, failure: string): HomeGroup {
   return { ...before, failures: before.failures + 1, failure };
+}
+
+/** Returns the times of the shutdowns that count toward flapping, including one at `nowMs`. All are milliseconds since the epoch. */
+export function recentShutdowns(earlierMs: readonly number[], nowMs: number): number[] {
+  const recent = earlierMs.filter((ms) => Math.abs(nowMs - ms) < SHUTDOWN_WINDOW_MS);
+  return [...recent.slice(-MAX_PLANNED_SHUTDOWNS), nowMs];
+}
+
+/** Reports whether the last of the {@linkcode recentShutdowns} counts as a failure, although it was orderly. */
+export function shutsDownTooOften(recentMs: readonly number[]): boolean {
+  return recentMs.length > MAX_PLANNED_SHUTDOWNS;
 }

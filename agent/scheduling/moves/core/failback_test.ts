@@ -6,7 +6,10 @@ import {
   awaitedBy,
   DAY_MS,
   observed,
+  recentShutdowns,
   RETRY_MS,
+  SHUTDOWN_WINDOW_MS,
+  shutsDownTooOften,
   waitMs,
   type Whereabouts,
 } from "./failback.ts";
@@ -17,6 +20,7 @@ const AWAY: Whereabouts = {
   isMovedAway: false,
   isIdle: false,
   isCordoned: false,
+  isPlanned: false,
   isWell: true,
   isInSync: true,
 };
@@ -42,6 +46,14 @@ Deno.test("a day at home forgets the failures, and a day away does not", () => {
 Deno.test("a drain or a move is no failure of the home", () => {
   const group = after(HOME, { ...AWAY, isCordoned: true }, AWAY, HOME, { ...AWAY, isMovedAway: true });
   assert.deepEqual([group.failures, waitMs(group, FIRST_MS)], [0, FIRST_MS]);
+});
+
+Deno.test("a planned shutdown is no failure, unless it is the fourth in an hour", () => {
+  assert.equal(after(HOME, { ...AWAY, isPlanned: true }).failures, 0);
+  const isFlapping = (...timesMs: number[]) => shutsDownTooOften(timesMs.reduce(recentShutdowns, []));
+  assert(!isFlapping(1, 2, 3));
+  assert(isFlapping(1, 2, 3, 4));
+  assert(!isFlapping(1, 2, 3, SHUTDOWN_WINDOW_MS + 1));
 });
 
 Deno.test("the wait begins only at a home that is wanted, well and in sync", () => {

@@ -5,17 +5,19 @@
 
 import { resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
-import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { checkoutCommand } from "../../../../agent/spec/advice.ts";
+import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { nameOfFolder } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { exitCode } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
-import { formatLines } from "../../../output/mod.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
 import { grantConsent } from "../consent/mod.ts";
 import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
@@ -36,10 +38,12 @@ export async function checkout(
   using interrupt = untilInterrupted(io);
   const fail = api.failure(action, interrupt);
   const apps = api.client(AppService);
-  const folder = resolve(io.cwd(), given ?? application);
-  const checkout = { application, folder, action, interrupt, options, api, io };
   const known = await apps.getFolders({ application }, interrupt.callOptions).catch(fail);
-  const home = given !== undefined && isRootOnNode(checkout) ? await planNewHome(known, checkout) : undefined;
+  const isRoot = isRootOnNode({ options, io });
+  const chosen = given ?? (isRoot ? await offerKnownPath(application, { known, io }) : undefined);
+  const folder = resolve(io.cwd(), chosen ?? application);
+  const checkout = { application, folder, action, interrupt, options, api, io };
+  const home = chosen !== undefined && isRoot ? await planNewHome(known, checkout) : undefined;
   const root = new RootAccess(options.dataDir, application);
   const isNewHome = home !== undefined && known.folders?.home !== undefined;
   if (isNewHome) requireClosedFolder(home.folder, { root, action });
@@ -62,10 +66,27 @@ export async function checkout(
   lines.push(
     kept === undefined
       ? `go on there with: hypercore ${[...flags, home?.isCovered ? "up" : "up --no-build"].join(" ")}`
-      : `its home stays ${kept.folder} on ${kept.node}; "hypercore checkout ${application} FOLDER", as root on a node, moves that`,
+      : `This is only a copy: the project's home stays ${kept.folder} on ${kept.node}. To make another node the home node, run ${
+        checkoutCommand(application, kept)
+      } there as root.`,
   );
   await io.out(formatLines(lines));
   return exitCode.ok;
+}
+
+/** Asks at a terminal whether the project's path on its present home node becomes its home on this node. Returns that path if so. */
+async function offerKnownPath(
+  application: string,
+  { known, io }: { known: GetFoldersResponse; io: Io },
+): Promise<string | undefined> {
+  const home = known.folders?.home;
+  if (home === undefined || home.nodeId === known.nodeId || !io.stdinIsTerminal) return undefined;
+  await io.err(formatLines([
+    `The project "${application}" is at ${home.folder} on ${home.node}.`,
+    `Answer yes to make this node its home node, or no for a copy of its Compose files in ./${application}.`,
+  ]));
+  const question = printable(`Make ${home.folder} on ${known.node} its home?`, Infinity);
+  return await isConfirmed(question, io) ? home.folder : undefined;
 }
 
 /** Writes the stored files, unless the new home has its own. Returns the lines of the report. */

@@ -7,6 +7,7 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
+import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { rootAccess } from "./root.ts";
 
 /** Returns what the cluster remembers of a project's folders. */
@@ -60,6 +61,6 @@ export async function requireLivePaths(
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(
     `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +
-      `mount it with "hypercore checkout ${project.application.name} FOLDER"`,
+      `mount it with ${checkoutCommand(project.application.name, known.folders?.home)}`,
   );
 }

@@ -9,6 +9,7 @@ import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
 import { isFilledVolume } from "../../../../agent/spec/mount_sources.ts";
+import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 
 type Project = Pick<Leaving, "project" | "known" | "root">;
 
@@ -19,7 +20,9 @@ export async function coveredFolders({ project, known, root }: Project): Promise
   for (const { path, volume } of volumes) {
     if (Object.hasOwn(outdated, volume) || covers.some((each) => each.volume === volume)) continue;
     throw new Error(
-      `${path} is not covered on this node; first run "hypercore checkout ${project.application.name} FOLDER"`,
+      `${path} is not covered on this node; first run ${
+        checkoutCommand(project.application.name, known.folders?.home)
+      }`,
     );
   }
   return covers.filter(({ volume }) => !ownSharedVolumes({ known }).includes(volume))

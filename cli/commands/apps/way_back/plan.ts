@@ -3,7 +3,7 @@
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
-import { adviseNodeLost } from "../../../../agent/spec/advice.ts";
+import { adviseNodeLost, checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -130,7 +130,9 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   const home = known.folders?.home ?? known.home;
   if (home !== undefined && home.nodeId !== nodeId) {
     throw new Error(
-      `its home is ${home.node}; run this command there, or first "hypercore checkout ${application.name} FOLDER"`,
+      `its home is ${home.node}; run this command there, or first ${
+        checkoutCommand(application.name, known.folders?.home)
+      }`,
     );
   }
   const covered = await coveredFolders(selected);

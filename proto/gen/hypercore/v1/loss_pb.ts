@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3Qi8QEKDUNoZWNrUmVzcG9uc2USJwoIZmluZGluZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuRmluZGluZxImCgdhbnN3ZXJzGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnMSQwoMYXBwbGljYXRpb25zGAMgAygLMi0uaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2UuQXBwbGljYXRpb25zRW50cnkaSgoRQXBwbGljYXRpb25zRW50cnkSCwoDa2V5GAEgASgJEiQKBXZhbHVlGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnM6AjgBIpABCgdBbnN3ZXJzEiUKB3J1bm5pbmcYASABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiIKBGRhdGEYAiABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiQKBmJhY2t1cBgDIAEoCzIULmh5cGVyY29yZS52MS5BbnN3ZXISFAoMYmFja3VwX2F0X21zGAQgASgBIiUKBkFuc3dlchINCgVzdGF0ZRgBIAEoCRIMCgR0ZXh0GAIgASgJIokCCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAESDwoHaXNfbm90ZRgNIAEoCCIuCg5GaW5kaW5nU3VtbWFyeRIMCgR0ZXh0GAEgASgJEg4KBnJlbWVkeRgCIAEoCSISChBHZXRPdXRhZ2VSZXF1ZXN0Ii8KBk91dGFnZRIlCgVub2RlcxgBIAMoCzIWLmh5cGVyY29yZS52MS5Eb3duTm9kZSI4CghEb3duTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhIKCmlzX3N0b3BwZWQYAyABKAgiIAoPUGxhbkxvc3NSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJIs8BCghMb3NzUGxhbhIlCgVub2RlcxgBIAMoCzIWLmh5cGVyY29yZS52MS5Mb3N0Tm9kZRIaChJvdmVycmlkZXNfbWFqb3JpdHkYAiABKAgSKQoHdm9sdW1lcxgDIAMoCzIYLmh5cGVyY29yZS52MS5Mb3N0Vm9sdW1lEi0KCXdvcmtsb2FkcxgEIAMoCzIaLmh5cGVyY29yZS52MS5Mb3N0V29ya2xvYWQSFAoMbG9zdF9iYWNrdXBzGAUgAygJEhAKCHdhcm5pbmdzGAYgAygJIiQKCExvc3ROb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkicwoKTG9zdFZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDXJlc3RvcmVfYXRfbXMYAyABKAMSEAoIbW92ZWRfdG8YBCABKAkSEgoKaXNfb2Zmc2l0ZRgFIAEoCBIOCgZtaXJyb3IYBiABKAkiRQoMTG9zdFdvcmtsb2FkEgwKBG5hbWUYASABKAkSEAoIb2JzdGFjbGUYAiABKAkSFQoNZW1wdHlfdm9sdW1lcxgDIAMoCSI8ChJEZWNsYXJlTG9zdFJlcXVlc3QSDQoFbm9kZXMYASADKAkSFwoPZ29uZV92b2x1bWVfaWRzGAIgAygJIigKCExvc3NTdGVwEgwKBHRleHQYASABKAkSDgoGZmFpbGVkGAIgASgIIl8KDFByb2JlUmVxdWVzdBIVCg1pbWFnZV9kaWdlc3RzGAEgAygJEhAKCHBlZXJfaWRzGAIgAygJEg0KBXBhdGhzGAogAygJEhcKD3RyaWVzX2NvbnRhaW5lchgUIAEoCCLGCAoJTm9kZVByb2JlEg4KBm5vd19tcxgBIAEoAxIXCg9kaXNrX2ZyZWVfYnl0ZXMYAiABKAQSGAoQZGlza190b3RhbF9ieXRlcxgDIAEoBBIUCgxkaXNrX3Jlc2VydmUYBCABKAESEwoLZnJlZV9pbm9kZXMYWiABKAESFAoMdG90YWxfaW5vZGVzGFsgASgBEkAKDWRlbGV0ZWRfc3BhY2UYXCADKAsyKS5oeXBlcmNvcmUudjEuTm9kZVByb2JlLkRlbGV0ZWRTcGFjZUVudHJ5EhkKEW5lZWRzX25vX21ham9yaXR5GAUgASgIEhIKCmhhc19yZXN0aWMYBiABKAgSDwoHcmVmdXNhbBgHIAEoCRIVCg1pbWFnZV9kaWdlc3RzGAggAygJEi4KDGNsb3NlZF9wb3J0cxgJIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0Ei4KDHR1bm5lbF9wYXRocxgKIAMoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEhYKDnR1bm5lbF9mYWlsdXJlGAsgASgJEhUKDXBvcnRfZmFpbHVyZXMYDCADKAkSFwoPaXB2NF9vbmx5X3BvcnRzGA4gAygJEjIKEGNsb3NlZF91ZHBfcG9ydHMYDSADKAsyGC5oeXBlcmNvcmUudjEuQ2xvc2VkUG9ydBIzCg9hZGRyZXNzX2NsYXNoZXMYFCADKAsyGi5oeXBlcmNvcmUudjEuQWRkcmVzc0NsYXNoEhYKDnJlZnVzZXNfY29waWVzGB4gASgIEhMKC2NvcHlfZGVmZWN0GB8gASgJEhMKC2VtcHR5X3BhdGhzGDMgAygJEhEKCWFkZHJlc3NlcxgVIAMoCRImCgZsaW1pdHMYFiADKAsyFi5oeXBlcmNvcmUudjEuTGltaXRVc2USFQoNdHJpYWxfZmFpbHVyZRg8IAEoCRISCgpvbGRfcmVzdGljGD0gASgJEhwKD2ZyZWVfbWVtb3J5X21pYhhGIAEoDUgAiAEBEkMKD3VzZWRfbWVtb3J5X21pYhhHIAMoCzIqLmh5cGVyY29yZS52MS5Ob2RlUHJvYmUuVXNlZE1lbW9yeU1pYkVudHJ5EjQKD3JlcGxhY2VkX21vdW50cxhQIAMoCzIbLmh5cGVyY29yZS52MS5Xb3JrbG9hZE1vdW50EhoKEm1pc3Npbmdfdm9sdW1lX2lkcxhkIAMoCRpPChFEZWxldGVkU3BhY2VFbnRyeRILCgNrZXkYASABKAkSKQoFdmFsdWUYAiABKAsyGi5oeXBlcmNvcmUudjEuRGVsZXRlZFNwYWNlOgI4ARo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUISChBfZnJlZV9tZW1vcnlfbWliSgQIMhAzUg1yZWZ1c2VkX3BhdGhzIlAKDVdvcmtsb2FkTW91bnQSEwoLd29ya2xvYWRfaWQYASABKAkSKgoFbW91bnQYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVwbGFjZWRNb3VudCI5CgxEZWxldGVkU3BhY2USFQoNZGVsZXRlZF9ieXRlcxgBIAEoARISCgpkYXRhX2J5dGVzGAIgASgBIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMsIDCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJOCgxMaXN0RmluZGluZ3MSIS5oeXBlcmNvcmUudjEuTGlzdEZpbmRpbmdzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlElAKDUxpc3RGb3JlY2FzdHMSIi5oeXBlcmNvcmUudjEuTGlzdEZvcmVjYXN0c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCglHZXRPdXRhZ2USHi5oeXBlcmNvcmUudjEuR2V0T3V0YWdlUmVxdWVzdBoULmh5cGVyY29yZS52MS5PdXRhZ2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIj0KDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIYChB0cmllc19jb250YWluZXJzGBQgASgIIioKE0xpc3RGaW5kaW5nc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiFgoUTGlzdEZvcmVjYXN0c1JlcXVlc3Qi8QEKDUNoZWNrUmVzcG9uc2USJwoIZmluZGluZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuRmluZGluZxImCgdhbnN3ZXJzGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnMSQwoMYXBwbGljYXRpb25zGAMgAygLMi0uaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2UuQXBwbGljYXRpb25zRW50cnkaSgoRQXBwbGljYXRpb25zRW50cnkSCwoDa2V5GAEgASgJEiQKBXZhbHVlGAIgASgLMhUuaHlwZXJjb3JlLnYxLkFuc3dlcnM6AjgBIpABCgdBbnN3ZXJzEiUKB3J1bm5pbmcYASABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiIKBGRhdGEYAiABKAsyFC5oeXBlcmNvcmUudjEuQW5zd2VyEiQKBmJhY2t1cBgDIAEoCzIULmh5cGVyY29yZS52MS5BbnN3ZXISFAoMYmFja3VwX2F0X21zGAQgASgBIiUKBkFuc3dlchINCgVzdGF0ZRgBIAEoCRIMCgR0ZXh0GAIgASgJIokCCgdGaW5kaW5nEg4KBnN0YXR1cxgBIAEoCRINCgV0b3BpYxgCIAEoCRIPCgdzdWJqZWN0GAMgASgJEgwKBHRleHQYBCABKAkSDgoGcmVtZWR5GAUgASgJEg8KB291dGNvbWUYBiABKAkSEwoLbWF4X2xvc3NfbXMYByABKAQSEAoIY29tbWFuZHMYCCADKAkSDQoFY2F1c2UYCSABKAkSLQoHc3VtbWFyeRgKIAEoCzIcLmh5cGVyY29yZS52MS5GaW5kaW5nU3VtbWFyeRITCgtpc19mb3JlY2FzdBgLIAEoCBIUCgxwcm9iZWRfYXRfbXMYDCABKAESDwoHaXNfbm90ZRgNIAEoCCIuCg5GaW5kaW5nU3VtbWFyeRIMCgR0ZXh0GAEgASgJEg4KBnJlbWVkeRgCIAEoCSISChBHZXRPdXRhZ2VSZXF1ZXN0Ii8KBk91dGFnZRIlCgVub2RlcxgBIAMoCzIWLmh5cGVyY29yZS52MS5Eb3duTm9kZSI4CghEb3duTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhIKCmlzX3N0b3BwZWQYAyABKAgiFwoVR2V0UmVib290U3RhdGVSZXF1ZXN0InAKC1JlYm9vdFN0YXRlEhQKDG1lbWJlcl9jb3VudBgBIAEoDRIZChFsaXZlX21lbWJlcl9jb3VudBgCIAEoDRIwCglmYWlsYmFja3MYAyADKAsyHS5oeXBlcmNvcmUudjEuUGVuZGluZ0ZhaWxiYWNrIkcKD1BlbmRpbmdGYWlsYmFjaxITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEhEKCWR1ZV9hdF9tcxgDIAEoASIgCg9QbGFuTG9zc1JlcXVlc3QSDQoFbm9kZXMYASADKAkizwEKCExvc3NQbGFuEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkxvc3ROb2RlEhoKEm92ZXJyaWRlc19tYWpvcml0eRgCIAEoCBIpCgd2b2x1bWVzGAMgAygLMhguaHlwZXJjb3JlLnYxLkxvc3RWb2x1bWUSLQoJd29ya2xvYWRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkxvc3RXb3JrbG9hZBIUCgxsb3N0X2JhY2t1cHMYBSADKAkSEAoId2FybmluZ3MYBiADKAkiJAoITG9zdE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJzCgpMb3N0Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFQoNcmVzdG9yZV9hdF9tcxgDIAEoAxIQCghtb3ZlZF90bxgEIAEoCRISCgppc19vZmZzaXRlGAUgASgIEg4KBm1pcnJvchgGIAEoCSJFCgxMb3N0V29ya2xvYWQSDAoEbmFtZRgBIAEoCRIQCghvYnN0YWNsZRgCIAEoCRIVCg1lbXB0eV92b2x1bWVzGAMgAygJIjwKEkRlY2xhcmVMb3N0UmVxdWVzdBINCgVub2RlcxgBIAMoCRIXCg9nb25lX3ZvbHVtZV9pZHMYAiADKAkiKAoITG9zc1N0ZXASDAoEdGV4dBgBIAEoCRIOCgZmYWlsZWQYAiABKAgiXwoMUHJvYmVSZXF1ZXN0EhUKDWltYWdlX2RpZ2VzdHMYASADKAkSEAoIcGVlcl9pZHMYAiADKAkSDQoFcGF0aHMYCiADKAkSFwoPdHJpZXNfY29udGFpbmVyGBQgASgIIsYICglOb2RlUHJvYmUSDgoGbm93X21zGAEgASgDEhcKD2Rpc2tfZnJlZV9ieXRlcxgCIAEoBBIYChBkaXNrX3RvdGFsX2J5dGVzGAMgASgEEhQKDGRpc2tfcmVzZXJ2ZRgEIAEoARITCgtmcmVlX2lub2RlcxhaIAEoARIUCgx0b3RhbF9pbm9kZXMYWyABKAESQAoNZGVsZXRlZF9zcGFjZRhcIAMoCzIpLmh5cGVyY29yZS52MS5Ob2RlUHJvYmUuRGVsZXRlZFNwYWNlRW50cnkSGQoRbmVlZHNfbm9fbWFqb3JpdHkYBSABKAgSEgoKaGFzX3Jlc3RpYxgGIAEoCBIPCgdyZWZ1c2FsGAcgASgJEhUKDWltYWdlX2RpZ2VzdHMYCCADKAkSLgoMY2xvc2VkX3BvcnRzGAkgAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSLgoMdHVubmVsX3BhdGhzGAogAygLMhguaHlwZXJjb3JlLnYxLlR1bm5lbFBhdGgSFgoOdHVubmVsX2ZhaWx1cmUYCyABKAkSFQoNcG9ydF9mYWlsdXJlcxgMIAMoCRIXCg9pcHY0X29ubHlfcG9ydHMYDiADKAkSMgoQY2xvc2VkX3VkcF9wb3J0cxgNIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0EjMKD2FkZHJlc3NfY2xhc2hlcxgUIAMoCzIaLmh5cGVyY29yZS52MS5BZGRyZXNzQ2xhc2gSFgoOcmVmdXNlc19jb3BpZXMYHiABKAgSEwoLY29weV9kZWZlY3QYHyABKAkSEwoLZW1wdHlfcGF0aHMYMyADKAkSEQoJYWRkcmVzc2VzGBUgAygJEiYKBmxpbWl0cxgWIAMoCzIWLmh5cGVyY29yZS52MS5MaW1pdFVzZRIVCg10cmlhbF9mYWlsdXJlGDwgASgJEhIKCm9sZF9yZXN0aWMYPSABKAkSHAoPZnJlZV9tZW1vcnlfbWliGEYgASgNSACIAQESQwoPdXNlZF9tZW1vcnlfbWliGEcgAygLMiouaHlwZXJjb3JlLnYxLk5vZGVQcm9iZS5Vc2VkTWVtb3J5TWliRW50cnkSNAoPcmVwbGFjZWRfbW91bnRzGFAgAygLMhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkTW91bnQSGgoSbWlzc2luZ192b2x1bWVfaWRzGGQgAygJGk8KEURlbGV0ZWRTcGFjZUVudHJ5EgsKA2tleRgBIAEoCRIpCgV2YWx1ZRgCIAEoCzIaLmh5cGVyY29yZS52MS5EZWxldGVkU3BhY2U6AjgBGjQKElVzZWRNZW1vcnlNaWJFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBQhIKEF9mcmVlX21lbW9yeV9taWJKBAgyEDNSDXJlZnVzZWRfcGF0aHMiUAoNV29ya2xvYWRNb3VudBITCgt3b3JrbG9hZF9pZBgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmh5cGVyY29yZS52MS5SZXBsYWNlZE1vdW50IjkKDERlbGV0ZWRTcGFjZRIVCg1kZWxldGVkX2J5dGVzGAEgASgBEhIKCmRhdGFfYnl0ZXMYAiABKAEiWgoITGltaXRVc2USDAoEbmFtZRgBIAEoCRIMCgR1c2VkGAIgASgBEgsKA21heBgDIAEoARIOCgZyZW1lZHkYBCABKAkSFQoNaXNfb2ZfY2x1c3RlchgFIAEoCCIsCgxBZGRyZXNzQ2xhc2gSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiKwoKQ2xvc2VkUG9ydBIPCgdub2RlX2lkGAEgASgJEgwKBHBvcnQYAiABKA0imwEKF1Jlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0Ej4KBWF0X21zGAEgAygLMi8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0LkF0TXNFbnRyeRITCgtvZmZzaXRlX2lkcxgCIAMoCRorCglBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIaChhSZXN0b3JlQWJhbmRvbmVkUmVzcG9uc2UiJAoQTGlzdE1vdmVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSI+ChFMaXN0TW92ZXNSZXNwb25zZRIpCgVtb3ZlcxgBIAMoCzIaLmh5cGVyY29yZS52MS5SZWNlaXZlZE1vdmUiSwoMUmVjZWl2ZWRNb3ZlEgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRINCgVhdF9tcxgEIAEoASJPCg5FbmRNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDwoHaXNfa2VwdBgEIAEoCCIRCg9FbmRNb3ZlUmVzcG9uc2UiEwoRTGlzdENvcGllc1JlcXVlc3QimQEKEkxpc3RDb3BpZXNSZXNwb25zZRI8CgZzdGFtcHMYASADKAsyLC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlLlN0YW1wc0VudHJ5EhYKDnJlZnVzZXNfY29waWVzGAIgASgIGi0KC1N0YW1wc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEylAQKC0xvc3NTZXJ2aWNlEkAKBUNoZWNrEhouaHlwZXJjb3JlLnYxLkNoZWNrUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEk4KDExpc3RGaW5kaW5ncxIhLmh5cGVyY29yZS52MS5MaXN0RmluZGluZ3NSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USUAoNTGlzdEZvcmVjYXN0cxIiLmh5cGVyY29yZS52MS5MaXN0Rm9yZWNhc3RzUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEkEKCUdldE91dGFnZRIeLmh5cGVyY29yZS52MS5HZXRPdXRhZ2VSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLk91dGFnZRJQCg5HZXRSZWJvb3RTdGF0ZRIjLmh5cGVyY29yZS52MS5HZXRSZWJvb3RTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuUmVib290U3RhdGUSQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -366,6 +366,81 @@ export const DownNodeSchema: GenMessage<DownNode> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 10);
 
 /**
+ * @generated from message hypercore.v1.GetRebootStateRequest
+ */
+export type GetRebootStateRequest = Message<"hypercore.v1.GetRebootStateRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.GetRebootStateRequest.
+ * Use `create(GetRebootStateRequestSchema)` to create a new message.
+ */
+export const GetRebootStateRequestSchema: GenMessage<GetRebootStateRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 11);
+
+/**
+ * @generated from message hypercore.v1.RebootState
+ */
+export type RebootState = Message<"hypercore.v1.RebootState"> & {
+  /**
+   * The members, including those that are shut down, and how many of them the called node reaches.
+   *
+   * @generated from field: uint32 member_count = 1;
+   */
+  memberCount: number;
+
+  /**
+   * @generated from field: uint32 live_member_count = 2;
+   */
+  liveMemberCount: number;
+
+  /**
+   * @generated from field: repeated hypercore.v1.PendingFailback failbacks = 3;
+   */
+  failbacks: PendingFailback[];
+};
+
+/**
+ * Describes the message hypercore.v1.RebootState.
+ * Use `create(RebootStateSchema)` to create a new message.
+ */
+export const RebootStateSchema: GenMessage<RebootState> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 12);
+
+/**
+ * An application that is failing back to its home node, or will do so by itself.
+ *
+ * @generated from message hypercore.v1.PendingFailback
+ */
+export type PendingFailback = Message<"hypercore.v1.PendingFailback"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Name of the home node.
+   *
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * When its last move is due, by the home node's clock; milliseconds since the epoch.
+   *
+   * @generated from field: double due_at_ms = 3;
+   */
+  dueAtMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.PendingFailback.
+ * Use `create(PendingFailbackSchema)` to create a new message.
+ */
+export const PendingFailbackSchema: GenMessage<PendingFailback> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 13);
+
+/**
  * @generated from message hypercore.v1.PlanLossRequest
  */
 export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
@@ -382,7 +457,7 @@ export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
  * Use `create(PlanLossRequestSchema)` to create a new message.
  */
 export const PlanLossRequestSchema: GenMessage<PlanLossRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 11);
+  messageDesc(file_hypercore_v1_loss, 14);
 
 /**
  * @generated from message hypercore.v1.LossPlan
@@ -430,7 +505,7 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
  * Use `create(LossPlanSchema)` to create a new message.
  */
 export const LossPlanSchema: GenMessage<LossPlan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 12);
+  messageDesc(file_hypercore_v1_loss, 15);
 
 /**
  * @generated from message hypercore.v1.LostNode
@@ -452,7 +527,7 @@ export type LostNode = Message<"hypercore.v1.LostNode"> & {
  * Use `create(LostNodeSchema)` to create a new message.
  */
 export const LostNodeSchema: GenMessage<LostNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 13);
+  messageDesc(file_hypercore_v1_loss, 16);
 
 /**
  * @generated from message hypercore.v1.LostVolume
@@ -502,7 +577,7 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
  * Use `create(LostVolumeSchema)` to create a new message.
  */
 export const LostVolumeSchema: GenMessage<LostVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 14);
+  messageDesc(file_hypercore_v1_loss, 17);
 
 /**
  * @generated from message hypercore.v1.LostWorkload
@@ -535,7 +610,7 @@ export type LostWorkload = Message<"hypercore.v1.LostWorkload"> & {
  * Use `create(LostWorkloadSchema)` to create a new message.
  */
 export const LostWorkloadSchema: GenMessage<LostWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 15);
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * @generated from message hypercore.v1.DeclareLostRequest
@@ -561,7 +636,7 @@ export type DeclareLostRequest = Message<"hypercore.v1.DeclareLostRequest"> & {
  * Use `create(DeclareLostRequestSchema)` to create a new message.
  */
 export const DeclareLostRequestSchema: GenMessage<DeclareLostRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 16);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * @generated from message hypercore.v1.LossStep
@@ -585,7 +660,7 @@ export type LossStep = Message<"hypercore.v1.LossStep"> & {
  * Use `create(LossStepSchema)` to create a new message.
  */
 export const LossStepSchema: GenMessage<LossStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 17);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * @generated from message hypercore.v1.ProbeRequest
@@ -625,7 +700,7 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
  * Use `create(ProbeRequestSchema)` to create a new message.
  */
 export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * @generated from message hypercore.v1.NodeProbe
@@ -826,7 +901,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  * Use `create(NodeProbeSchema)` to create a new message.
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * @generated from message hypercore.v1.WorkloadMount
@@ -848,7 +923,7 @@ export type WorkloadMount = Message<"hypercore.v1.WorkloadMount"> & {
  * Use `create(WorkloadMountSchema)` to create a new message.
  */
 export const WorkloadMountSchema: GenMessage<WorkloadMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 23);
 
 /**
  * What the space of a volume's copy is taken by.
@@ -872,7 +947,7 @@ export type DeletedSpace = Message<"hypercore.v1.DeletedSpace"> & {
  * Use `create(DeletedSpaceSchema)` to create a new message.
  */
 export const DeletedSpaceSchema: GenMessage<DeletedSpace> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 24);
 
 /**
  * How much is used of something that can run out.
@@ -915,7 +990,7 @@ export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
  * Use `create(LimitUseSchema)` to create a new message.
  */
 export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 22);
+  messageDesc(file_hypercore_v1_loss, 25);
 
 /**
  * @generated from message hypercore.v1.AddressClash
@@ -939,7 +1014,7 @@ export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
  * Use `create(AddressClashSchema)` to create a new message.
  */
 export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 23);
+  messageDesc(file_hypercore_v1_loss, 26);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -961,7 +1036,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 24);
+  messageDesc(file_hypercore_v1_loss, 27);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -987,7 +1062,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 25);
+  messageDesc(file_hypercore_v1_loss, 28);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -1000,7 +1075,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 26);
+  messageDesc(file_hypercore_v1_loss, 29);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -1019,7 +1094,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 27);
+  messageDesc(file_hypercore_v1_loss, 30);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -1036,7 +1111,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 28);
+  messageDesc(file_hypercore_v1_loss, 31);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -1072,7 +1147,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 29);
+  messageDesc(file_hypercore_v1_loss, 32);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -1108,7 +1183,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 30);
+  messageDesc(file_hypercore_v1_loss, 33);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -1121,7 +1196,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 31);
+  messageDesc(file_hypercore_v1_loss, 34);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -1134,7 +1209,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 32);
+  messageDesc(file_hypercore_v1_loss, 35);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -1160,7 +1235,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 33);
+  messageDesc(file_hypercore_v1_loss, 36);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.
@@ -1208,6 +1283,16 @@ export const LossService: GenService<{
     methodKind: "unary";
     input: typeof GetOutageRequestSchema;
     output: typeof OutageSchema;
+  },
+  /**
+   * Reports what a reboot of a node would interrupt, apart from the resync of volumes. Version 0.4.0 lacks this call.
+   *
+   * @generated from rpc hypercore.v1.LossService.GetRebootState
+   */
+  getRebootState: {
+    methodKind: "unary";
+    input: typeof GetRebootStateRequestSchema;
+    output: typeof RebootStateSchema;
   },
   /**
    * Returns what DeclareLost would do. Changes nothing.

@@ -1,0 +1,60 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { recentShutdowns, shutsDownTooOften } from "./core/failback.ts";
+
+const FILE = "shutdowns.json";
+
+/** The content of the file. */
+interface Stored {
+  /** Times of the recent shutdowns, milliseconds since the epoch. */
+  timesMs: number[];
+  /** Keys of the groups that the last shutdown has sent away. Empty once an agent has read them. */
+  groups: string[];
+}
+
+/**
+ * Tells the next agent of a home node which groups left because the machine was shut down on purpose. The note is a file in the data
+ * directory, so it needs neither a majority nor support from other nodes. If it is lost, the groups wait as after a failure.
+ */
+export class PlannedShutdowns {
+  readonly #path: string;
+  readonly #log: Log;
+  #timesMs: number[] = [];
+
+  constructor({ dataDir, log }: { dataDir: string; log: Log }) {
+    this.#path = `${dataDir}/${FILE}`;
+    this.#log = log;
+  }
+
+  /** Returns the keys that the previous agent has saved, and erases them, so that a later crash does not count as planned. Never throws. */
+  async take(): Promise<string[]> {
+    try {
+      const text = await readIfExists(this.#path);
+      if (text === undefined) return [];
+      const { timesMs, groups }: Stored = JSON.parse(text);
+      this.#timesMs = [...timesMs];
+      if (groups.length > 0) await this.#write({ timesMs, groups: [] });
+      return [...groups];
+    } catch (error) {
+      this.#log.warn("cannot tell whether the last shutdown was planned", { reason: reasonOf(error) });
+      return [];
+    }
+  }
+
+  /** Records a shutdown, with the keys of the groups that may fail back at once after it. Never throws. */
+  async save(groups: string[]): Promise<void> {
+    const timesMs = recentShutdowns(this.#timesMs, Date.now());
+    const isFlapping = shutsDownTooOften(timesMs);
+    if (isFlapping) {
+      this.#log.warn("this machine shuts down often, so its services will wait before they fail back");
+    }
+    await this.#write({ timesMs, groups: isFlapping ? [] : groups }).catch((error) =>
+      this.#log.warn("cannot record that this shutdown is planned", { reason: reasonOf(error) })
+    );
+  }
+
+  #write(stored: Stored): Promise<void> {
+    return writeAtomically(this.#path, JSON.stringify(stored));
+  }
+}

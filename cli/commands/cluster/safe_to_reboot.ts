@@ -1,0 +1,134 @@
+/** `hypercore check --safe-to-reboot`: lets a script reboot the machines of a cluster one after another. See docs/guides/maintenance.md. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import { LossService, type RebootState } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { checkCode, exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines, formatTime } from "../../output/mod.ts";
+import { readCluster } from "../upgrade/all_nodes.ts";
+import { type ClusterView, nodeObstacles, STABLE_MS } from "../upgrade/health.ts";
+import { directoryPaths } from "../volumes/paths.ts";
+
+const ACTION = "Cannot tell whether a node may reboot";
+const POLL_MS = 1_000;
+const DEFAULT_TIMEOUT_MS = 30 * 60_000;
+/** The smallest cluster that keeps its majority without one node. */
+const MIN_MEMBERS = 3;
+/** Errors of the agent that waiting does not cure. */
+const PERMANENT_CODES = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];
+
+/** The cluster, as far as it decides whether a node may reboot. */
+type RebootView = ClusterView & Omit<RebootState, "$typeName">;
+
+/**
+ * Waits until any one node may reboot, and prints what it waits for. Returns 0 then, and 1 if `timeout` milliseconds pass first or the
+ * cluster is too small. It also waits for an agent that does not respond, because the agent's machine may just have booted.
+ */
+export async function waitUntilSafeToReboot(
+  options: ClientOptions & { timeout?: number; json?: true },
+  io: Io,
+): Promise<number> {
+  using interrupt = untilInterrupted(io);
+  const { signal } = interrupt;
+  const endMs = performance.now() + (options.timeout ?? DEFAULT_TIMEOUT_MS);
+  const conclude = async (lines: string[], blockers: string[]) => {
+    const isSafe = blockers.length === 0;
+    await io.out(options.json ? `${JSON.stringify({ isSafe, blockers })}\n` : formatLines(lines));
+    return isSafe ? checkCode.ok : checkCode.warning;
+  };
+  const reject = (blockers: string[]) =>
+    conclude(["It is not safe to reboot a node:", ...blockers.map((text) => `  ${text}`)], blockers);
+  let api = connectApi(options, io);
+  let shown: string[] = [];
+  let clearSinceMs: number | undefined;
+  while (!signal.aborted) {
+    const view = await readView(api, signal);
+    // A connection over ssh does not outlive a reboot.
+    if (typeof view === "string") api = connectApi(options, io);
+    if (signal.aborted) break;
+    if (typeof view !== "string" && view.memberCount < MIN_MEMBERS) {
+      return await reject([
+        `a cluster of fewer than ${MIN_MEMBERS} nodes loses its majority whenever a node reboots`,
+      ]);
+    }
+    const blockers = typeof view === "string" ? [view] : rebootBlockers(view);
+    const nowMs = performance.now();
+    if (typeof view !== "string" && blockers.length === 0) {
+      // A failure takes some seconds to be noticed, and a failback to be announced.
+      clearSinceMs ??= nowMs;
+      if (nowMs - clearSinceMs >= STABLE_MS) return await conclude(safeLines(view), []);
+    } else {
+      clearSinceMs = undefined;
+      if (nowMs >= endMs) return await reject(blockers);
+      await io.err(
+        formatLines(blockers.filter((text) => !shown.includes(text)).map((text) => `Waiting: ${text}`)),
+      );
+    }
+    shown = blockers;
+    await sleep(POLL_MS, signal).catch(() => {});
+  }
+  return exitCode.interrupted;
+}
+
+/** Returns the reasons why no node should reboot now. */
+function rebootBlockers(view: RebootView): string[] {
+  const { liveMemberCount, memberCount, volumes, failbacks } = view;
+  const ofNodes = nodeObstacles(view).map(({ text }) => `node ${text}`);
+  // A missing node explains the state of its copies.
+  if (ofNodes.length > 0) return ofNodes;
+  if (liveMemberCount < memberCount) return [`only ${liveMemberCount} of ${memberCount} nodes are reachable`];
+  const unsynced = volumes.filter((volume) => volume.node !== "" && isMirrored(volume) && !isInSync(volume));
+  return [
+    ...unsynced.length === 0 ? [] : [`not all copies of ${namesOf(unsynced)} are in sync`],
+    ...failbacks.map(({ application, node, dueAtMs }) =>
+      `"${application}" has not yet failed back to ${node}, which is due at ${
+        formatTime(BigInt(Math.round(dueAtMs)))
+      }`
+    ),
+  ];
+}
+
+function safeLines({ volumes, memberCount }: RebootView): string[] {
+  const plain = volumes.filter((volume) => volume.usedBy !== "" && !isMirrored(volume));
+  return [
+    `It is safe to reboot one node. All ${memberCount} nodes are up, all copies are in sync, and no failback is pending.`,
+    ...plain.length === 0 ? [] : [
+      `Services that use ${
+        namesOf(plain)
+      } will stop while their node reboots, because that data has no mirror.`,
+    ],
+  ];
+}
+
+/** Returns the cluster's state, or a sentence if the agent does not respond. Throws a `CommandError` if it never will. */
+async function readView(api: Api, signal: AbortSignal): Promise<RebootView | string> {
+  try {
+    const [cluster, state] = await Promise.all([
+      readCluster(api, signal),
+      api.client(LossService).getRebootState({}, { signal }),
+    ]);
+    return { ...cluster, ...state };
+  } catch (error) {
+    if (PERMANENT_CODES.includes(ConnectError.from(error).code)) throw apiError(ACTION, api, error);
+    return `the agent at ${api.address} does not respond`;
+  }
+}
+
+function isMirrored({ wantedCopies }: Volume): boolean {
+  return wantedCopies > 1;
+}
+
+function isInSync({ copies }: Volume): boolean {
+  return copies.length > 1 && copies.every(({ state }) => state === "in sync");
+}
+
+function namesOf(volumes: readonly Volume[]): string {
+  return withDirectoryPaths(someOf(volumes.map(({ name }) => name).sort()), directoryPaths(volumes));
+}
