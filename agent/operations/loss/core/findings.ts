@@ -1,4 +1,4 @@
-import { divergedFrom, divergedName, isPreviousName } from "../../../../runtime/volumes/names.ts";
+import { divergedFrom, divergedName } from "../../../../runtime/volumes/names.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
@@ -593,7 +593,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
     const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
       backupTimes(volume, new Set([holder])).length > 0;
     const isAtRisk = isLive && !used.has(volume) && !isSaved;
-    if (isAtRisk && (isReplacedData(volume) || isPreviousName(subject))) {
+    if (isAtRisk && isReplacedData(volume)) {
       found.push({
         status: "ok",
         topic: "volume",
