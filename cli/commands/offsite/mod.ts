@@ -27,7 +27,11 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     );
   const sshKey = () => new Option("--ssh-key <file>", "SSH private key for an SFTP target");
   const at = () =>
-    parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime);
+    parsed(
+      "--at <time>",
+      "use the backup as of this time, such as 2h or yesterday (default: the newest)",
+      parseTime,
+    );
   const offsite = parent.command("offsite").description(
     "manage offsite backups, which store the whole cluster's data outside the cluster",
   );

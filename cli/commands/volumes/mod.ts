@@ -41,7 +41,13 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     });
   clientCommand(volume, "restore").description("create a new volume from a backup")
     .argument("<name>", "name or id of the volume that was backed up")
-    .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
+    .addOption(
+      parsed(
+        "--at <time>",
+        "use the backup as of this time, such as 2h or yesterday (default: the newest)",
+        parseTime,
+      ),
+    )
     .option(
       "--as <name>",
       "name of the new volume (default: the old name, with the backup's time appended if that name is in use)",
