@@ -67,7 +67,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     );
     assert.match(
       await cli("drain n1", { code: 1 }),
-      /first\/data has no mirror and no backup.*up --copies 2/,
+      /first\/data is unprotected.*up --copies 2/,
     );
     await cli("uncordon n1");
     const target = create(OffsiteSettingsSchema, {

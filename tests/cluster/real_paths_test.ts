@@ -192,7 +192,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await cli("up --yes");
     assert.match(
       await cli("move web --to n2"),
-      /stays away from its home n1 until it is moved back or replaced/,
+      /stays away from its home node n1 until it is moved back or replaced/,
     );
     await cli("up --yes --force-recreate");
     await until("it is back", () => placed("news").join() === "n1 ~/mail/app.conf");

@@ -206,7 +206,7 @@ export const OF_HOMES = {
       await makeHome(world, third);
       holder.start();
       await staysAway(world, { home: holder, waitMs: failbackMs + 60_000 });
-      assert.match((await holder.run("check shop --all")).out, /no longer its home.*checkout shop/);
+      assert.match((await holder.run("check shop --all")).out, /no longer its home.*\n.*checkout shop/);
     },
   },
   "the home of a stopped database dies, and a mirror becomes the home": idleHomeDies("stop", "mirror"),

@@ -39,7 +39,8 @@ export function runningAnswer(knowledge: Knowledge): Answer<RunningState> {
   const byActivity = Map.groupBy(services, ({ activity }) => activity);
   const running = byActivity.get("running")?.length ?? 0;
   if (running === services.length) {
-    const text = running === 1 ? `${services[0].name} is running.` : `All ${running} services are running.`;
+    const all = running === 2 ? "Both" : `All ${running}`;
+    const text = running === 1 ? `${services[0].name} is running.` : `${all} services are running.`;
     return { state: "running", text };
   }
   const others = Object.entries(ACTIVITIES).flatMap(([activity, [state, one, several]]) => {

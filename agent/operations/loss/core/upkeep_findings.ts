@@ -73,7 +73,7 @@ export function suspensionFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
       topic: "suspended",
       subject: node,
       text:
-        `it is no longer a member, so the settings that were last changed on it are quarantined and have no effect: ${
+        `it has quarantined settings: they were last changed on this former member, and have no effect until you confirm them: ${
           names.join(", ")
         }${more}`,
       remedy: `see "hypercore node review ${node}"; ` +
