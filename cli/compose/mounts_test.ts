@@ -139,7 +139,7 @@ Deno.test("other absolute paths are those of the node", async () => {
     /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,
   );
   const missing = await mountsOf({ "compose.yaml": withVolumes("./a.conf:/a.conf") });
-  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so web gets an empty folder/);
+  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so web gets an empty directory/);
 });
 
 Deno.test("the options of mounts reach the request, and the system's paths pin nothing", async () => {
@@ -192,7 +192,7 @@ Deno.test("a file that one replica can write is in a volume, which its readers s
     template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
   );
   assert.deepEqual(parts, [["shop.db/db"], ["shop.db/db"], []]);
-  assert.match(notes.join("\n"), /each replica of many, which cannot change it/);
+  assert.match(notes.join("\n"), /each replica of many as a read-only copy/);
   const template = services[0].template!;
   template.files[0].record = "secret/key";
   assert.throws(

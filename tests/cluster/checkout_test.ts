@@ -73,7 +73,7 @@ Deno.test("a project outlives its folder", async ({ step }) => {
     );
     const [, advised] = /with: hypercore (.*)/.exec(report)!;
     assert.match(await cli(`${advised} --yes`, { cwd: `${dir}/again` }), /^= web +keep/m);
-    assert.match(await cli("checkout shop again", { code: 1 }), /it exists; name a new folder/);
+    assert.match(await cli("checkout shop again", { code: 1 }), /it already exists; choose a new directory/);
   });
 
   await step("a comment is kept without a new revision, and a rollback brings its files back", async () => {
@@ -101,7 +101,10 @@ Deno.test("a project outlives its folder", async ({ step }) => {
     const folder = { path: "conf", isDirectory: true, data: archive };
     for (const path of ["../stray", "/../../stray", "conf/out/stray"]) {
       await deploy({ project: { files: [folder, { path, data }] } });
-      assert.match(await cli("checkout other", { code: 1 }), /leaves the project|through a link/);
+      assert.match(
+        await cli("checkout other", { code: 1 }),
+        /is outside the project directory|through a symbolic link/,
+      );
       assert.ok(!existsSync(`${dir}/other`));
     }
     await deploy({ project: { files: [folder, { path: `${dir}/stray`, data }] } });

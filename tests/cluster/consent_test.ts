@@ -182,7 +182,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   const refused = async (line: string, { code = 2, world = root } = {}) =>
     assert.match(
       await cli(line, { code, world }),
-      /a workload could have written .* --yes grants nothing new/,
+      /a workload could have written .* --yes does not grant new access/,
     );
   const marker = `${dir}/marker`;
   Deno.writeTextFileSync(marker, "marker");
@@ -271,7 +271,10 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     const each = compose("each", { volumes: [`${dir}/moving:/x`], deploy: { mode: "global" } });
     let count = 0;
     const world = { ...root, onCall: () => link("moving", `target-${count++}`) };
-    assert.match(await cli(`up ${each} --yes`, { world, code: 1 }), /link leads the mount of ~\/moving to/);
+    assert.match(
+      await cli(`up ${each} --yes`, { world, code: 1 }),
+      /link redirects the mount of ~\/moving to/,
+    );
   });
 
   await step("a workload cannot choose the name of another application", async () => {

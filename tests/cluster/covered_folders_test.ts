@@ -74,13 +74,13 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
         new RegExp(`tv needs \\S+${path} of this node, .*--include-folder.*--exclude-folder ${cwd}/tv$`, "m"),
       );
     }
-    assert.match(await cli("up --copies 2 --dry-run --include-folder ../films"), /^! covers .*films/m);
-    assert.match(await cli("up --copies 2 --dry-run --exclude-folder tv"), /^! covers \S+rows /m);
+    assert.match(await cli("up --copies 2 --dry-run --include-folder ../films"), /^! converts .*films/m);
+    assert.match(await cli("up --copies 2 --dry-run --exclude-folder tv"), /^! converts \S+rows /m);
     assert.match(await cli("up --copies 2 --include-folder ../state.db", refused), /it is not a directory/);
     site.define({ db: [`${cluster.dir}/rows:/rows`] });
     assert.match(
       await cli("up --copies 2 --yes", { code: 1, isRoot: false }),
-      /only root on its node can cover/,
+      /only root on its node can convert/,
     );
     assert.deepEqual([
       await site.covered(),
@@ -102,9 +102,9 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     await cli("up");
     using writer = await UnsyncedWriter.start(n1.engine, { image: "db:1", path: `${cwd}/rows/log` });
     const said = await cli(COVER);
-    assert.match(said, /^! covers \S+site .*, and stops db, web/m);
+    assert.match(said, /^! converts \S+site .*, and stops db, web/m);
     assert.match(said, new RegExp(`Git will not find its repository .* run it in ${dir}$`, "m"));
-    assert.match(said, /cannot itself be renamed[^]*run "cd \."[^\n]*\n$/);
+    assert.match(said, /itself cannot be renamed[^]*run "cd \."[^\n]*\n$/);
     assert.deepEqual([await site.covered(), site.mounts()], [[cwd], inVolume]);
     writer.assertKeptAt(`${await site.dataOf(cwd)}/rows/log`);
     write(`${cwd}/rows/1`, "newest");
@@ -154,7 +154,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
   await step("a rollback and a removal lead back to no original", async () => {
     await cli("rollback site 1");
     await until("the old replicas have gone", () => site.mounts().join() === inVolume.join());
-    assert.match(await cli("up --exclude-folder rows", { code: 2 }), /lies in the covered folder/);
+    assert.match(await cli("up --exclude-folder rows", { code: 2 }), /is inside the managed directory/);
     await cli("down --volumes");
     await cli(`cp --at latest .env ${dir}/while-down`);
     assert.match(await cli("volume remove ./rows", refused), /is inside the managed directory/);
@@ -164,7 +164,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("a folder outside is covered if it is written, and stays if it is only read", async () => {
     site.define({ ...services, mail: ["../spool:/spool", "../certs:/certs:ro"] });
-    assert.match(await cli(COVER, { code: 2 }), /--yes grants nothing new/);
+    assert.match(await cli(COVER, { code: 2 }), /--yes does not grant new access/);
     await cli(`${COVER} --grant folder:${dir}/spool:rw --grant folder:${dir}/certs:ro`);
     assert.deepEqual(await site.covered(), [cwd, `${dir}/spool`]);
   });
@@ -178,7 +178,8 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("the plan says that a folder without a mounted path gets no protection", async () => {
     await using feed = projectOn(n1, "feed");
-    const line = /^= does not cover \S+: files that you save there get no mirror or backup$/m;
+    const line =
+      /^= \S+ is not a managed directory: files that you save there are not mirrored or backed up$/m;
     feed.define({ db: ["/rows"] });
     for (const flag of ["--copies 2", "--backup every=1h"]) {
       assert.match(await feed.cli(`up --dry-run ${flag}`), line);
@@ -193,7 +194,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     await using other = projectOn(n1, "other");
     other.define({ report: [`${cwd}/rows:/in:ro`, "./jobs:/jobs"] });
     const output = await other.cli(COVER);
-    assert.match(output, /^! report sees the live files that site has/m);
+    assert.match(output, /^! report mounts the live files that site has/m);
     assert.match(output, /ties it to its node.*make it a service of site/);
     assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
       "/in bind",
@@ -208,7 +209,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
       shop.define({ db: services.db });
       if (wasRunning) await shop.cli("up");
       shop.define({ db: services.db }, { image: "broken:1" });
-      assert.match(await shop.cli(COVER, refused), /is covered[^]*run "cd \."/);
+      assert.match(await shop.cli(COVER, refused), /is now a managed directory[^]*run "cd \."/);
       write(`${shop.cwd}/rows/1`, "mended");
       shop.define({ db: services.db });
       if (!wasRunning) await shop.cli("up");

@@ -106,7 +106,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     write(`${dir}/second/data/.gitkeep`, "");
     assert.match(
       await cli("up -d --yes", { node: n2, at: "second", code: 1 }),
-      /lacks the files .*web:\/data=switch/,
+      /does not have the files .*web:\/data=switch/,
     );
     await cli("down blog");
     write(`${dir}/second/data/rows`, "2");
@@ -120,7 +120,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     await cli("stop blog");
     assert.match(
       await cli("checkout blog first", { code: 1 }),
-      /it has files, which the live ones would hide/,
+      /it is not empty, and mounting .* would hide its contents/,
     );
     const { homes } = n1.running.volumeRecords;
     const publish = homes.publish.bind(homes);

@@ -310,7 +310,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
 
   await step("up asks before it reverts the image of update, also after down", async () => {
     await refused("up -d --yes", /web goes back to web:1 from web:2[^]*write web:2 into/);
-    await refused("up -d", /Cannot deploy "shop": that reverts an image/);
+    await refused("up -d", /Cannot deploy "shop": the deploy would revert an image/);
     await cli("down");
     await refused("up -d --yes", /nothing was changed/, { answer: "n" });
     await refused("up -d --yes", /its project directory is/, admin);
@@ -363,7 +363,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     for (const top of [{ name: "another" }, {}]) {
       write("blog", outside, top);
       for (const line of ["up -d --yes", "run --yes web"]) {
-        await refused(line, /--yes grants nothing new/, blog);
+        await refused(line, /--yes does not grant new access/, blog);
       }
     }
     await cli("up -d --yes", { ...blog, answer: "y" });

@@ -71,7 +71,10 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     project("shop", { db, huge: { mem_reservation: "900g", mem_limit: "900g" } });
     await cli("up", { code: 1 });
     project("shop", { db: { ...db, deploy: { placement: { constraints: ["node.hostname == n2"] } } } });
-    assert.match(await cli("up", { code: 1 }), /~\/shop\/db, which only n1 has, and runs on other nodes/);
+    assert.match(
+      await cli("up", { code: 1 }),
+      /~\/shop\/db, which only n1 has, but the service also runs on other nodes/,
+    );
     assert.deepEqual([existsSync(`${dir}/shop/db`), allowed()], [false, []]);
   });
 
@@ -344,7 +347,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
   await step("Firecracker, which mounts no path, gets a copy of a small one", async () => {
     const settings = { runtime: "vm", "x-hypercore": { provider: "firecracker" } };
     project("vm", { web: { ...settings, volumes: ["./app.conf:/app.conf:ro"] } });
-    assert.match((await runCli(["up", "--dry-run"], root)).out, /app\.conf .* sent with each deploy/);
+    assert.match((await runCli(["up", "--dry-run"], root)).out, /app\.conf .* uploaded with each deploy/);
   });
 
   await step("a clone gets neither the application nor its files", async () => {

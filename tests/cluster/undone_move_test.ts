@@ -34,7 +34,7 @@ Deno.test("an undone move from Docker keeps its volumes, and the next one works"
       for (const { engine } of cluster.nodes) engine.images = new Set([db.image]);
       const { code, err } = await site.run(...move);
       assert.equal(code, 1, err);
-      const kept = /during the move, which is kept in (.*?);/.exec(err)?.[1].split(", ").sort();
+      const kept = /during the migration\. That data is kept in (.*?);/.exec(err)?.[1].split(", ").sort();
       assert(kept?.length === 2, err);
 
       for (const { engine } of cluster.nodes) engine.images = undefined;

@@ -76,7 +76,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     const { cli, cwd, sh } = hidden;
     await sh('mount -t tmpfs -o mode=755 tmpfs "$2"; cp compose.yaml "$2"');
     assert.match(await cli("apps hidden"), /is unavailable/);
-    assert.match(await cli("up --yes", 1), /no longer leads to its live files/);
+    assert.match(await cli("up --yes", 1), /no longer shows the application's live files/);
     // The lock keeps the agent from covering it again.
     const store = new CoverStore(dataDir);
     using _lock = await store.lock(store.idOf(cwd));
@@ -115,7 +115,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
       );
       const { engine } = cluster.nodes.find(({ name }) => name === node)!;
       using writer = await UnsyncedWriter.start(engine, { image: `on-${node}:1`, path: `${live}/.log` });
-      assert.match(await cli("down --to-docker", 2), /with your edits.*needs your consent/s);
+      assert.match(await cli("down --to-docker", 2), /with any edits that you made.*needs your consent/s);
       const [, kept] = /data is kept at (.*)/.exec(await cli("down --to-docker --yes"))!;
       writer.assertKeptAt(`${cwd}/data/.log`);
       assert.equal(

@@ -116,7 +116,10 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
   for (const word of ["shop/web", "shop=2", "shop/web.1=2", "shop/web=-1"]) {
     assert.equal((await runCli(["scale", word, ...at])).code, 2, word);
   }
-  assert.match((await runCli(["scale", "a/b=1", "c/d=1", ...at])).err, /"a" and "c" are two applications/);
+  assert.match(
+    (await runCli(["scale", "a/b=1", "c/d=1", ...at])).err,
+    /"a" and "c" are different applications/,
+  );
 });
 
 Deno.test("an interrupt ends the command, but not the rollout", async () => {

@@ -32,7 +32,7 @@ export async function offerBackup(deployment: Deployment): Promise<BackupFields 
     template!.backup || template!.volumeCopies > 1
   );
   if (copies > 0 || hasBackup || isDeclared) return undefined;
-  const lack = `offsite backups lack ${printable(someOf(paths), Infinity)}`;
+  const lack = `offsite backups do not include ${printable(someOf(paths), Infinity)}`;
   const isNew = paths.some((path) => !unprotected.some((each) => each.path === path));
   if (isNew && io.stdinIsTerminal && !options.yes && !isDryRun) {
     if (await isConfirmed(`The ${lack}. Add --backup ${OFFERED}?`, io)) return parseBackupPolicy(OFFERED);

@@ -76,7 +76,8 @@ export async function restore(
     (apps, call) => apps.restore(request, call),
     {
       // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
-      action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,
+      action:
+        `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,
       options,
       io,
     },
@@ -99,7 +100,7 @@ export async function restore(
       request.offsite ? ", from an offsite backup" : ""
     }; acknowledge with: hypercore backup acknowledge ${application}`,
     ...folders.map((path) =>
-      `a shell in ${path} needs "cd ." now; services keep their images and settings until the next "hypercore up"`
+      `run "cd ." in each shell that is in ${path}, to see the restored files; services keep their images and settings until the next "hypercore up"`
     ),
     ...advice,
   ];
@@ -142,13 +143,13 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   if (folders.length > 0) {
     await io.err(formatLines([
       `All files in ${folders.join(", ")} go back to ${at}, also Compose files, .env and .git.`,
-      'The present ones are kept in a new volume. "hypercore cp --at" fetches single files instead.',
+      'The current files are kept in a new volume. To restore only single files, use "hypercore cp --at" instead.',
     ]));
   }
   if (!moment.hasImages) {
     await io.err(formatLines([
       `The restore point of ${at} does not record which images the services had.`,
-      "Running services start again with their present images, and a newer version may migrate the restored data.",
+      "Running services start again with their current images, and a newer version may migrate the restored data.",
       `If you have updated an image since then, run "hypercore stop ${application}" before the restore.`,
     ]));
   }

@@ -40,7 +40,7 @@ export async function scale(words: readonly string[], options: Options, io: Io):
   const other = services.find((each) => each.application !== application);
   if (other !== undefined) {
     throw new UsageError(
-      `"${application}" and "${other.application}" are two applications; scale one at a time`,
+      `"${application}" and "${other.application}" are different applications; scale one at a time`,
     );
   }
   const api = connectApi(options, io);

@@ -70,7 +70,9 @@ export async function requireRoom(
       const { message } = apiError(action, api, error);
       const largest = largestFirst(all).find(({ label, path }) => label === path);
       const advice = largest && hasTag(error, "volume-disk-full")
-        ? `; free some space, or leave out ${printable(largest.path)} or a folder in it with --exclude-folder`
+        ? `; free some space, or leave out ${
+          printable(largest.path)
+        } or one of its subdirectories with --exclude-folder`
         : "";
       throw interrupt.error(action, () => new CommandError(message + advice));
     });

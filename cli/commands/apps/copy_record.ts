@@ -20,7 +20,7 @@ export function planCopyRecord(
   const deleted = incomplete.filter(({ volume, kind }) =>
     (kind === "docker" && sources.abandonsMove) || sources.copies.some((each) => each.volume === volume)
   ).map(({ volume }) =>
-    `- deletes what an interrupted deployment has copied to the volume ${volume}, which no service has used`
+    `- deletes the data that an interrupted deployment copied to the volume ${volume}; no service has used that data`
   );
   return { text: formatLines([...new Set(deleted)]), needsConsent: false };
 }

@@ -51,14 +51,18 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
   const planned = await deploy("--dry-run", "--verbose");
   assert.deepEqual([planned.code, planned.out], [
     0,
-    "  ./pages  web  rw  15 B  fills a volume once; not mirrored\n+ web  create\n",
+    "  ./pages  web  rw  15 B  copied into a volume on the first deploy; not mirrored\n+ web  create\n",
   ]);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1"]);
 
   const deployed = await deploy("--json");
   assert.equal(JSON.parse(deployed.out).revision, 1, deployed.err);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1", "import shop.pages n2", "deploy shop nginx:1"]);
-  assert.match((await deploy()).err, /fills its volume only once/, "this agent has not kept the digest");
+  assert.match(
+    (await deploy()).err,
+    /copied into its volume only on the first deploy/,
+    "this agent has not kept the digest",
+  );
   assert.deepEqual(calls, []);
 
   await Deno.writeTextFile(`${dir}/compose.yaml`, "services: {web: {image: nginx, prots: []}}");

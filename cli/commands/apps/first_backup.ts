@@ -7,8 +7,8 @@ import type { Planned } from "./planned.ts";
 import { hasOnlyBackups, protectionOf } from "./protection.ts";
 
 const ONLY_OFFSITE =
-  "a single machine has only offsite backups, at their own interval; the next one has this data, " +
-  'and "hypercore backup offsite backup" makes it now';
+  "this data has no backup yet, because a single machine has only offsite backups; the next scheduled offsite backup will include it, " +
+  'and "hypercore backup offsite backup" starts one now';
 
 /**
  * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure

@@ -35,7 +35,7 @@ function volumeName(key: string, input: ComposeInput): string {
   if (definition === undefined) return key;
   if (entriesOf(entryOf(definition, "driver_opts")).size > 0) {
     throw new UsageError(
-      `--volume: "${key}" has driver_opts; give its path instead, or mount it in the Compose file`,
+      `--volume: "${key}" has driver_opts; use its host path instead, or mount it in the Compose file`,
     );
   }
   return definedName(definition, { key, application });

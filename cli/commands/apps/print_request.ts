@@ -34,7 +34,7 @@ export async function printRequest(
   }
   if (obstacles.length > 0) {
     const reasons = printable(obstacles.join("; "), Infinity);
-    throw new UsageError(`${action}: ${reasons}. "hypercore up" can deploy it as it is`);
+    throw new UsageError(`${action}: ${reasons}. "hypercore up" can deploy it without these changes`);
   }
   const notes = new NotePrinter({ io, isVerbose: options.verbose });
   await notes.print(project.notes);

@@ -13,7 +13,7 @@ import type { DeployOptions } from "./deployment.ts";
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",
   current: "up to date",
-  skipped: "skipped (built, loaded, given by digest, or never pulled)",
+  skipped: "skipped (the image is built, loaded, pinned by digest, or set to never be pulled)",
 };
 
 /** Runs `hypercore pull [SERVICE…]`. If an image fails, pulls the others, and then fails. */

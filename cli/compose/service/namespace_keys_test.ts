@@ -35,7 +35,7 @@ Deno.test("a global service cannot write to a folder of the project", async () =
   const compose = "services: {agent: {image: x, volumes: [./conf:/conf], deploy: {mode: global}}}";
   assert.match(
     await errorOf({ "compose.yaml": compose, "conf/a": "a" }),
-    /a global service gets only files that/,
+    /a global service can get the project's files only if/,
   );
 });
 

@@ -69,7 +69,7 @@ export class DockerProject {
 
 /** Removes the volumes that the output of an undone move names as kept, and returns their names. */
 export async function removeKeptVolumes(agent: LiveAgent, output: string): Promise<string[]> {
-  const lists = output.match(/(?<=during the move, which is kept in )[^;]+/g) ?? [];
+  const lists = output.match(/(?<=during the migration\. That data is kept in )[^;]+/g) ?? [];
   const names = lists.flatMap((list) => list.split(/,\s+/));
   for (const name of names) await agent.ok("volume", "remove", name);
   return names;

@@ -135,7 +135,7 @@ volumes: { rows: , cache: }`,
     );
     child.kill("SIGKILL");
     await child.status;
-    const [, log] = /the outcome is in (\S+)/.exec(await output)!;
+    const [, log] = /read the result in (\S+)/.exec(await output)!;
     await until("the journal has ended", () => !existsSync(log.replace(/log$/, "json")));
     assert.equal(await docker.ok("exec", "right-tool-1", "cat", "/cache/file"), "/cache");
     await left.compose("up", "--detach", "tool");

@@ -88,7 +88,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
 
   await step(t, "a deploy is refused while its paths lead to other files", async () => {
     await run(n1, "mount -t tmpfs -o mode=755 tmpfs /srv/shop; cp -r compose.yaml settings /srv/shop");
-    assert.match(await run(n1, "! hypercore up --yes"), /no longer leads to its live files/);
+    assert.match(await run(n1, "! hypercore up --yes"), /no longer shows the application's live files/);
     await until(
       "other nodes know it",
       async () => /shop on n1 is unavailable/.test(await n2.ok("apps", "shop")),
@@ -143,7 +143,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
   await step(t, "new folders begin at home, although other nodes have more room", async () => {
     for (const [name, source] of [["near", "./absent"], ["far", "/srv/absent"]]) {
       const out = await run(n2, `${project(name, `${source}:/data`)}; hypercore up --backup every=1h --yes`);
-      assert.match(out, /(near|absent) is covered/);
+      assert.match(out, /(near|absent) is now a managed directory/);
       assert.doesNotMatch(out, /waiting for the data/);
     }
   });

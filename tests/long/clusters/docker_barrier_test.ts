@@ -70,7 +70,7 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
         readTextFile: () => JSON.stringify({ "data-root": root }),
       },
     });
-    await assert.rejects(planBarrier(start), /does not answer, and its container shop-db-1 can write/);
+    await assert.rejects(planBarrier(start), /does not respond, and its container shop-db-1 can write/);
     const { err } = await shop.hypercore(UP, { env: { DOCKER_TLS: "1" } });
     assert.match(err, /Docker cannot tell which files its containers use/);
   });

@@ -43,7 +43,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     if (IS_NEWEST_DOCKER) {
       assert.match(
         await cli(site, MOVE, { code: 2 }),
-        /no longer has the image of site-web-1\n.*--yes changes no version/,
+        /no longer has the image of site-web-1\n.*--yes does not confirm a change of image version/,
       );
       assert.deepEqual(await site.containers(), ["web running no"]);
       // From the cache, this builds the same version under a new id.
@@ -107,7 +107,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     assert.match(out, /name\s+test\/db:next[^]*nothing was changed/);
     const other = await create("other", `services: { db: ${db} }\nvolumes: { data: }`);
     await other.compose("create");
-    assert.match(await cli(shop, BACK, { code: 2 }), /stays so for its container other-db-1/);
+    assert.match(await cli(shop, BACK, { code: 2 }), /which Docker's container other-db-1/);
     await other.compose("down");
   });
 
@@ -142,7 +142,10 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
 
   await t.step("the way back asks if nobody has the image that ran", async () => {
     await agent.ok("image", "rm", "test/wiki:latest");
-    assert.match(await cli(wiki, BACK, { code: 2 }), /--yes changes no version; first deploy a version that/);
+    assert.match(
+      await cli(wiki, BACK, { code: 2 }),
+      /--yes does not confirm a change of image version; first deploy a version that/,
+    );
     await agent.load(version("new"), "test/wiki:latest");
   });
 
@@ -171,7 +174,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
   await t.step("after an update in Docker, up does not return to the cluster's version", async () => {
     await docker.load(version("newest"), "test/wiki:latest");
     await wiki.compose("down");
-    assert.match(await cli(wiki, ["up", "--yes"], { code: 2 }), /Docker has another version of db/);
+    assert.match(await cli(wiki, ["up", "--yes"], { code: 2 }), /Docker has a different version of db/);
     await wiki.compose("create");
     await cli(wiki, MOVE);
     assert.equal(await agent.ok("exec", "wiki/db", ...READ), "newest");

@@ -81,10 +81,12 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
 
   await t.step("each obstacle is one error, before anything stops", async () => {
     await assertRefused(/needs your consent/, { args: ["up", "--from-docker"] });
-    await assertRefused(/Docker has this folder as the project shop; add -p shop$/m, {
+    await assertRefused(/Docker runs this directory as the project shop; add -p shop$/m, {
       args: [...MOVE, "-p", "other"],
     });
-    await assertRefused(/its engine is at ssh:\/\/elsewhere;/, { env: { DOCKER_HOST: "ssh://elsewhere" } });
+    await assertRefused(/the Docker engine is at ssh:\/\/elsewhere;/, {
+      env: { DOCKER_HOST: "ssh://elsewhere" },
+    });
     await assertRefused(/connect to the docker .*; start Docker$/im, {
       env: { DOCKER_HOST: "unix:///none" },
     });
@@ -95,7 +97,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     const clone = await create("clone", FRAGILE);
     assert.match(
       (await clone.hypercore([...MOVE, "-p", "shop"])).err,
-      /keeps data in \S+\/shop; run this command in that folder/,
+      /keeps data in \S+\/shop; run this command in that directory/,
     );
     const dir = `${agent.dataDir}/volumes`;
     await agent.host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=10m,mode=700", "tmpfs", dir);
@@ -295,7 +297,7 @@ volumes: { data: }`;
     await start(site);
     assert.match(
       (await site.hypercore(["up", "--yes", "--no-in-place"])).err,
-      /Docker has data of this project, in anonymous volumes and \S+, which it can still write/,
+      /Docker has data of this project, in anonymous volumes and \S+, which Docker can still write to/,
     );
     // Here all nodes see the folder, as if each had one of that name.
     for (const each of cluster.agents) await each.ok("node", "allow", folder);

@@ -58,7 +58,7 @@ async function runUntil(
   await Promise.race([seen.promise, ended]);
   assert.match(text, pattern);
   const signal = (name: Deno.Signal) => (child.kill(name), ended);
-  return { child, signal, log: /the outcome is in (\S+)/.exec(text)![1] };
+  return { child, signal, log: /read the result in (\S+)/.exec(text)![1] };
 }
 
 async function outcomeIn(log: string): Promise<string> {
@@ -121,7 +121,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   await t.step("--yes neither moves the other projects nor cuts them off", async () => {
     assert.match(
       (await blog.hypercore(ALONE)).err,
-      /--with stats moves it too[^]*writes to the volume certs too/,
+      /--with stats migrates it too[^]*writes to the volume certs too/,
     );
     await docker.ok("stop", "stats-writer-1");
     const { code, err } = await blog.hypercore(ALONE);
@@ -194,7 +194,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     child.kill("SIGHUP");
     child.kill("SIGSTOP");
     await serves("hello").finally(() => signal("SIGKILL"));
-    assert.match(await outcomeIn(log), /serves already[^]*the deployment has succeeded\n$/);
+    assert.match(await outcomeIn(log), /is already serving[^]*the deployment has succeeded\n$/);
     assert.deepEqual((await containers()).flat().filter((line) => !line.includes(" exited ")), []);
     await serves("hello", 8091);
   });
@@ -249,7 +249,10 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     await succeeds(blog, ...BACK);
     await blog.compose("up", "--detach");
     await blog.compose("exec", "cron", "sh", "-c", "printf 4 | tee -a /rows/n /certs/n");
-    assert.match((await proxy.hypercore(["up", "--yes"])).err, /has returned to Docker; follow it/);
+    assert.match(
+      (await proxy.hypercore(["up", "--yes"])).err,
+      /was migrated back to Docker; migrate this project back too/,
+    );
     await succeeds(proxy, ...BACK);
     await succeeds(stats, ...statsFlags, ...BACK);
     await proxy.compose("up", "--detach");
@@ -332,7 +335,7 @@ volumes: { rows: }`;
       await hub.compose("exec", "hub", "cp", "/data/a", "/rows/a");
       const args = ALONE;
       const { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
-      assert.match(err, /Docker runs .* again[^]*which is kept in .*hub_rows-\d{8}-\d{6}/);
+      assert.match(err, /Docker runs .* again[^]*That data is kept in .*hub_rows-\d{8}-\d{6}/);
       const { signal, log } = await runUntil(hub, /^job\.1: running/m, { args, JOB: "sleep 3" });
       await signal("SIGKILL");
       assert.match(await outcomeIn(log), /the deployment has succeeded\n$/);
@@ -347,7 +350,7 @@ volumes: { rows: }`;
     await agent.ok("exec", "hub/hub", "sh", "-c", "printf new | tee /data/a >/rows/a");
     const late = await runUntil(hub, /^the former/m, { args, JOB: "true" });
     await late.signal("SIGKILL");
-    assert.match(await outcomeIn(late.log), /hub has left the cluster, and runs in Docker/);
+    assert.match(await outcomeIn(late.log), /hub was migrated back to Docker, and is running there/);
     assert.equal(await docker.ok("exec", "hub-hub-1", "cat", "/data/a", "/rows/a"), "newnew");
   });
 

@@ -106,7 +106,7 @@ async function undoDownWithVolumes(reader: Reader): Promise<void> {
     assert.match(await run(reader, "hypercore down -v"), /deleted volume site_data\b/);
     assert.match(
       (await reader.site.run("hypercore up")).err,
-      /was deleted.*"hypercore backup restore site" brings that back/,
+      /was deleted.*"hypercore backup restore site" restores the backup/,
     );
     if (startsEmpty) await run(reader, "hypercore up --no-from-docker");
     await restore(reader, { part: "lists all volumes", time });

@@ -53,12 +53,12 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
   await step(t, "the plan asks once, and root elsewhere cannot give them that node's folders", async () => {
     assert.match(
       await run("cd tools; ! hypercore up"),
-      /! at sees the live files .* stays on n1[^]*"include"/,
+      /! at mounts the live files .* stays on n1[^]*"include"/,
     );
     assert.doesNotMatch(await run("cd tools; hypercore up --yes"), /outdated/);
     await allSee("first");
     assert.notEqual((await n1.cli(["exec", "tools/around", "touch", "new"])).code, 0);
-    assert.doesNotMatch(await run("cd tools; hypercore up"), /sees the live/);
+    assert.doesNotMatch(await run("cd tools; hypercore up"), /mounts the live/);
     assert.match(await run("cd tools; ! hypercore up --yes", n2), /has the files of blog only on n1/);
   });
 

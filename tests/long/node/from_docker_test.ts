@@ -69,7 +69,7 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
       await Deno.mkdir(`${shop.dir}/uploads`);
       const { err } = await shop.hypercore(["up", "--from-docker", "--yes"]);
       await Deno.rename(`${shop.dir}/former`, `${shop.dir}/uploads`);
-      assert.match(err, /shop-db-1 has other files at \/uploads/);
+      assert.match(err, /shop-db-1 sees different files at \/uploads/);
       assert.deepEqual(await shop.containers(), ["db running always", "web running on-failure"]);
     },
   );

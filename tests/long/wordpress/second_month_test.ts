@@ -193,7 +193,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
       const up = `cd ${project}; hypercore up --no-build --yes`;
       const { code, out, err } = await heir.attempt(up);
       if (code === 0) return;
-      const grants = /--yes grants nothing new.* or add: (.*)/.exec(out + err)?.[1];
+      const grants = /--yes does not grant new access.* or add: (.*)/.exec(out + err)?.[1];
       assert.ok(grants, out + err);
       await heir.run(`${up} ${grants}`);
     });

@@ -65,7 +65,9 @@ export async function checkout(
     .map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word));
   lines.push(
     kept === undefined
-      ? `go on there with: hypercore ${[...flags, home?.isCovered ? "up" : "up --no-build"].join(" ")}`
+      ? `to deploy it, run in that directory: hypercore ${
+        [...flags, home?.isCovered ? "up" : "up --no-build"].join(" ")
+      }`
       : `This is only a copy: the project's home stays ${kept.folder} on ${kept.node}. To make another node the home node, run ${
         checkoutCommand(application, kept)
       } there as root.`,
@@ -108,13 +110,13 @@ async function bringFiles(
   const missing = await writeStoredFiles(project.files, checkout);
   return [
     `wrote revision ${revision} of ${application} to ${folder}; it was deployed from ${project.folder}`,
-    ...cause === "deploy"
-      ? []
-      : [`its latest change was "${cause}"; --dry-run shows whether the files differ`],
+    ...cause === "deploy" ? [] : [
+      `the application was last changed by "${cause}", so these files may differ from what runs; "hypercore up --dry-run" shows the differences`,
+    ],
     ...project.dataFolders.length === 0
       ? []
       : [`the data of ${project.dataFolders.join(", ")} stays in the cluster`],
     ...listed(missing),
-    `whoever may deploy ${application} has chosen these files and links, so read them first`,
+    `read these files and links before you deploy them: anyone who may deploy ${application} could have written them`,
   ];
 }

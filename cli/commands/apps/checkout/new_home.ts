@@ -64,22 +64,31 @@ export async function planNewHome(
   const present = (await root.covers()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
   // A path that fails cannot be resolved.
   const entered = enteredFolder(checkout.folder, present);
-  if (entered?.rest) throw refusal(checkout.folder, `it lies in ${entered.path}; name a folder outside that`);
+  if (entered?.rest) {
+    throw refusal(checkout.folder, `it is inside ${entered.path}; choose a directory outside that path`);
+  }
   const folder = entered?.path ?? await root.realPath(checkout.folder);
-  if (folder === undefined) throw refusal(checkout.folder, "a workload can change where that path leads");
+  if (folder === undefined) {
+    throw refusal(checkout.folder, "a workload could redirect that path with a symbolic link");
+  }
   const record = withHome(folders!, { node, nodeId, folder });
   const mounts = [...record.volumes.map(({ path, volume }) => ({ path, volume })), ...shared];
   for (const { path } of mounts.filter(({ path }) => !present.some((each) => each.path === path))) {
     const obstacle = await root.coverObstacle(path);
     if (obstacle !== undefined) throw refusal(path, obstacle);
-    if (isOccupied(path)) throw refusal(path, "it has files, which the live ones would hide; rename it");
+    if (isOccupied(path)) {
+      throw refusal(
+        path,
+        "it is not empty, and mounting the application's files there would hide its contents; rename it",
+      );
+    }
   }
   const isCovered = mounts.some(({ path }) => path === folder);
   if (entered !== undefined && !isCovered) {
-    throw refusal(folder, "it is one of its covered folders; name another");
+    throw refusal(folder, "it is one of the application's managed directories; choose another directory");
   }
   const exists = !isCovered && existsSync(folder);
-  if (exists && !statSync(folder).isDirectory()) throw refusal(folder, "it is not a folder");
+  if (exists && !statSync(folder).isDirectory()) throw refusal(folder, "it is not a directory");
   const hasFiles = exists && readdirSync(folder).length > 0;
   const formerPaths = present.map(({ path }) => path).filter((path) =>
     !mounts.some((each) => each.path === path)
@@ -109,9 +118,11 @@ export async function takeHome(
     fail,
   );
   return [
-    `${folder} on ${node} is the home of ${application}`,
-    ...mounts.map(({ path }) => `${path} has the live files; a shell that is there needs "cd ."`),
-    ...formerPaths.map((path) => `the path ${path} is removed`),
+    `${folder} on ${node} is now the project directory of ${application}`,
+    ...mounts.map(({ path }) =>
+      `${path} now shows the application's live files; run "cd ." in each shell that is in that directory`
+    ),
+    ...formerPaths.map((path) => `the former path ${path} is no longer used`),
     ...await unavailableVolumes(checkout),
   ];
 }
@@ -140,7 +151,7 @@ export function lackingPaths({ node, record }: NewHome): string[] {
     });
   return lines.length === 0 ? [] : [
     ...new Set(lines),
-    'the services keep the former paths until the next "up"; before that, run "down", and copy these files with their owners',
+    'the services use the former paths until the next "up"; before you deploy, run "down", and copy the files listed above here, preserving their owners',
   ];
 }
 
@@ -163,7 +174,7 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
 
 async function awaitFiles({ application, action, interrupt, api, io }: Checkout): Promise<void> {
   const fail = api.failure(
-    `Cannot wait for the files of "${application}", which come nevertheless`,
+    `Cannot wait for the files of "${application}" (they still move to this node)`,
     interrupt,
   );
   await using _progress = showProgress(api, { io, application, kinds: MOVING });
@@ -174,16 +185,16 @@ async function awaitFiles({ application, action, interrupt, api, io }: Checkout)
     );
     const awaited = covers.find(({ state }) => state !== "live");
     if (awaited === undefined) return;
-    if (isFirst) await io.err("waiting for the files to come to this node\n");
+    if (isFirst) await io.err("waiting for the files to move to this node\n");
     idleMs = (await readOperations(api, { application })).length > 0 ? 0 : idleMs + POLL_MS;
     if (idleMs >= PATIENCE_MS) {
       const { home } = await api.client(AppService).getFolders({ application }).catch(fail);
       const reason = awaited.problem || home?.folders.find(({ absence }) => absence !== "")?.absence;
       throw new CommandError(printable(
-        `${action}: this node is its home now, but ${awaited.path} is unavailable: ${
+        `${action}: this node is now its home node, but ${awaited.path} is unavailable: ${
           reason ?? "its volume is not mounted"
         }; ` +
-          `if the node with the files does not return, ${adviseNodeLost()}`,
+          `if the node with the files is gone for good, ${adviseNodeLost()}`,
         Infinity,
       ));
     }

@@ -18,7 +18,7 @@ import { lastPart, merge, withExtracted } from "../../workloads/cp.ts";
 
 /** Folder of a checkout that has the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";
-const WRITES_COPY = "without a folder, this command writes a copy";
+const WRITES_COPY = "to get a copy, run this command without a directory";
 /** Arguments of `find` that clear setuid and setgid bits. Unlike Deno, it reaches the files whose names are not UTF-8. */
 const CLEAR_SET_ID = "-type f ( -perm -4000 -o -perm -2000 ) -exec chmod ug-s {} +".split(" ");
 
@@ -52,7 +52,7 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
     else await createFolder(folder, writeAll);
   } catch (error) {
     const reason = error instanceof Deno.errors.AlreadyExists
-      ? "it exists; name a new folder"
+      ? "it already exists; choose a new directory"
       : fileProblem(error);
     throw interrupt.error(
       action,
@@ -91,9 +91,11 @@ async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
   const { application, folder, api, interrupt: { signal } } = checkout;
   const local = isAbsolute(path) ? OUTSIDE + path : path;
   const target = join(folder, local);
-  if (local.split("/").includes("..")) throw new Error(`its path "${path}" leaves the project`);
+  if (local.split("/").includes("..")) throw new Error(`its path "${path}" is outside the project directory`);
   await makeParents(local, folder);
-  const missing = isAbsolute(path) ? [`${path}, outside the project; a copy is ${local}`] : [];
+  const missing = isAbsolute(path)
+    ? [`${path}, which is outside the project directory; a copy is at ${local}`]
+    : [];
   if (data === undefined) {
     const request = { id: `${application}/${service}`, path: file.target };
     try {
@@ -126,7 +128,9 @@ async function makeParents(path: string, folder: string): Promise<void> {
     folder = join(folder, name);
     const found = await Deno.lstat(folder).catch(ignoreMissing);
     if (found === undefined) await Deno.mkdir(folder);
-    else if (!found.isDirectory) throw new Error(`its path "${path}" leads through a link or file`);
+    else if (!found.isDirectory) {
+      throw new Error(`its path "${path}" passes through a symbolic link or a file`);
+    }
   }
 }
 

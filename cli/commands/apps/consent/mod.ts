@@ -39,7 +39,7 @@ export async function grantConsent(consents: readonly Consent[], question: Quest
     if (!io.stdinIsTerminal) {
       const reason = doubt === undefined
         ? withoutTerminal(paragraphs)
-        : `${doubt}, so --yes grants nothing new. Check the items marked with !, and answer at a terminal, or add: ${
+        : `${doubt}, so --yes does not grant new access. Review the items marked with !, then confirm in a terminal, or add: ${
           flagsFor(unnamed.map(({ name }) => name), options)
         }`;
       throw new UsageError(printable(`${action}: ${reason}`, Infinity));

@@ -55,7 +55,7 @@ Deno.test("deploy asks once for consent, before it sends anything", async (t) =>
     assert.deepEqual([unasked.code, unasked.calls], [2, ""]);
     assert.match(
       unasked.err,
-      /^! reads your variable KEY .*\n.*fills a volume once.*\nhypercore: Cannot deploy "shop": .*--yes allows them/m,
+      /^! reads your variable KEY .*\n.*copied into a volume on the first deploy.*\nhypercore: Cannot deploy "shop": .*--yes allows them/m,
     );
     const refused = await deploy(first, { answer: "n" });
     assert.deepEqual([refused.code, refused.calls, world.files], [1, "", undefined]);

@@ -208,7 +208,7 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
   secret: "reads the cluster's secret",
   volume: "mounts the cluster's volume",
   network: "joins the cluster's network",
-  folder: "mounts the node's folder",
+  folder: "mounts the node's directory",
   mount: "newly mounts",
   device: "uses the node's device",
   privilege: "weakens its isolation with",

@@ -162,6 +162,6 @@ function withNote(project: ComposeApplication, { home, environment }: ComposeInp
   if (usual === undefined || project.userHome === undefined || project.userHome === usual) return project;
   const text =
     `~ and \${HOME} still mean ${project.userHome} for "${project.application.name}", and not ${usual}; ` +
-    "to use another directory, write its whole path";
+    "to use another directory, write its full path";
   return { ...project, notes: [...project.notes, { kind: "warning", text: printable(text, Infinity) }] };
 }

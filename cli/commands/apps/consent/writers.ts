@@ -139,7 +139,7 @@ export async function recordCheckout(
     } else throw new Error("HOME is not set");
   } catch (cause) {
     const text =
-      `warning: read the files in ${path} before you deploy them with --yes, because this machine cannot remember that they are a checkout: ${
+      `warning: read the files in ${path} before you deploy them with --yes, because this machine cannot record that they came from "hypercore checkout": ${
         fileProblem(cause)
       }`;
     await io.err(`${printable(text, Infinity)}\n`);

@@ -83,7 +83,9 @@ export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promi
   for (const { application, containers, networks } of barriers) {
     const owner = { application, engine: DockerEngine.find(io)! };
     const warn = ({ message }: Error) =>
-      warnings.push(`warning: Docker may be able to start ${application} a second time: ${message}`);
+      warnings.push(
+        `warning: Docker may be able to start ${application} while it also runs in the cluster: ${message}`,
+      );
     await blockContainers(containers, owner).catch(warn);
     for (const name of networks) await blockNetwork(name, owner).catch(warn);
   }
@@ -195,7 +197,7 @@ export async function liftUnneededBarrier(
     if (!hasNewerData && service === undefined) return await liftBarrier(application, engine);
     const reason = hasNewerData ? "has its data" : `may have run another version of ${service}`;
     await io.err(formatLines([
-      `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" returns that`,
+      `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" migrates it back to Docker`,
     ]));
   } catch (error) {
     // A later "hypercore down" tries again.

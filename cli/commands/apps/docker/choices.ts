@@ -136,7 +136,7 @@ function containerProblem(
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
       if (isTraefikImage(container.Config.Image)) continue; // the nodes do its work
-      return `Docker runs the service ${service}, which would not run here; add its -f or --profile, or run "docker stop ${name}"`;
+      return `Docker runs the service ${service}, which this deployment does not include; add the -f or --profile that defines it, or run "docker stop ${name}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));
     if (shared !== undefined) {
@@ -147,7 +147,7 @@ function containerProblem(
       return `Docker's container ${name} writes to ${folder} too; run "docker stop ${name}", or add --exclude-folder ${folder}`;
     }
     if (labelOf(container, "project") === project.name && labelOf(container, "oneoff") === "True") {
-      return `Docker's container ${name} still runs a command of the project; wait for its end`;
+      return `Docker's container ${name} is still running a one-off command of the project; wait until it exits`;
     }
   }
 }
@@ -169,10 +169,10 @@ function copyProblem(
   if (source.Driver !== "local" || Object.keys(source.Options ?? {}).length > 0) {
     const kind = source.Driver === "local" ? "has driver options" : `has the driver ${source.Driver}`;
     return `Docker's volume ${source.Name} ${kind}, so its files cannot be read; mount its storage on the nodes and give the ` +
-      `path to the service, or bring the files with "hypercore volume import ${volume}" and declare the volume as external`;
+      `path to the service, or copy the files with "hypercore volume import ${volume}" and declare the volume as external`;
   }
   if (service.isGlobal) {
-    return `the global service ${service.name} has other volumes on each node, and Docker has only ${source.Name}; remove its mode`;
+    return `the global service ${service.name} needs a separate volume on each node, and Docker has only ${source.Name}; remove deploy.mode from the service`;
   }
   if (copies.some((each) => each.volume === volume && each.source !== source)) {
     return `the replicas of ${service.name} would share the volume ${volume}, and in Docker each has its own; ` +

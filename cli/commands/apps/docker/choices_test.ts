@@ -101,10 +101,10 @@ Deno.test("a running container that nothing would replace is refused", async () 
   const other = dockerContainer("shop-admin-1");
   assert.match(
     problemOf(await moveOf("", { containers: [other] })),
-    /add its -f or --profile, or run "docker stop shop-admin-1"/,
+    /add the -f or --profile that defines it, or run "docker stop shop-admin-1"/,
   );
   other.Config.Labels!["com.docker.compose.oneoff"] = "True";
-  assert.match(problemOf(await moveOf("", { containers: [other] })), /still runs a command/);
+  assert.match(problemOf(await moveOf("", { containers: [other] })), /still running a one-off command/);
   other.State.Running = false;
   assert.equal(problemOf(await moveOf("", { containers: [other] })), "");
 });

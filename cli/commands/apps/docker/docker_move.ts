@@ -99,13 +99,13 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
 /** Tells what the user must change after a move that has succeeded. */
 export function reportMove({ move: { application, project, copies }, options, io }: Moving): Promise<void> {
   const jobs = `use "docker exec"${
-    copies.length > 0 ? " or read its volumes, which are no longer written" : ""
+    copies.length > 0 ? " or read Docker's volumes, which no longer get new data" : ""
   }`;
   return io.err(formatLines([
-    `warning: Docker's project ${project.name} stays stopped; disable whatever starts it with docker compose, and change the backup jobs that ${jobs}`,
+    `warning: Docker's project ${project.name} stays stopped. Disable any script or unit that starts it with docker compose, and change any backup jobs that ${jobs}`,
     // Only root on a node has "hypercore down --to-docker".
     ...isRootOnNode({ options, io }) ? [] : [
-      "note: it is blocked there; these commands would start it again, without the data that the cluster has written:",
+      "note: Docker is now blocked from starting the project. These commands would start it in Docker again, without the data written since the migration:",
       ...unblockCommands(application.name).map((command) => `  ${command}`),
     ],
   ]));
@@ -123,7 +123,7 @@ async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
   const idsOf = ({ containers }: typeof project) => containers.map(({ Id }) => Id).sort().join();
   const problem = idsOf(project) === idsOf(planned)
     ? moveProblem({ application, project, docker }, copies)
-    : "its containers have changed meanwhile; try again";
+    : "its containers in Docker changed during the migration; try again";
   if (problem !== undefined) throw new CommandError(printable(problem, Infinity));
   return project.containers;
 }
@@ -145,7 +145,11 @@ async function stopContainers(
     each.State.Running && names.includes(nameOf(each))
   );
   if (revived !== undefined) {
-    throw new CommandError(`something has started ${nameOf(revived)} again; disable that`);
+    throw new CommandError(
+      `something has started ${
+        nameOf(revived)
+      } again during the migration; disable whatever starts that container`,
+    );
   }
   readFilledFilesAgain(moving.request.application!, moving.mounts.copies);
   for (const each of proxies) await stopProject(each.containers, { services: [], engine, journal, signal });

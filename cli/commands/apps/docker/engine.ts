@@ -300,7 +300,7 @@ function parse<T>(json: string): T {
   try {
     return JSON.parse(json);
   } catch (cause) {
-    throw new CommandError("the program docker does not answer with JSON", exitCode.failed, { cause });
+    throw new CommandError("the docker command did not print valid JSON", exitCode.failed, { cause });
   }
 }
 

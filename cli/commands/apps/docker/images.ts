@@ -62,11 +62,11 @@ export async function findImages(
     for (const container of service.isDisabled ? [] : ran) {
       if (image !== undefined && await hasImage(container, { image, engine })) continue;
       const reason = !named.includes(container)
-        ? `it ran ${container.Config.Image}, and the Compose files name ${imageRef}`
+        ? `it ran ${container.Config.Image}, but the Compose files specify ${imageRef}`
         : ran.some(({ Image }) => Image === image?.Id)
         ? "its containers have different images"
         : `Docker no longer has the image of ${nameOf(container)}`;
-      otherVersions.push(`${service.name} may get another version than it ran in Docker: ${reason}`);
+      otherVersions.push(`${service.name} may run a different version than it ran in Docker: ${reason}`);
       break;
     }
     if (image === undefined) continue;

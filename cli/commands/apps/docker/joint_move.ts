@@ -130,7 +130,7 @@ function checkSharedFolders(plans: readonly Planned[], action: string): void {
       const path = commonFolder(shared, copiedPaths(plan));
       if (path === undefined) continue;
       throw new CommandError(printable(
-        `${action}: ${project.name} and ${other.name} would no longer share ${path}, because it is copied; ` +
+        `${action}: ${project.name} and ${other.name} would no longer share ${path}, because it would be copied; ` +
           "run this as root on a node, without --no-in-place",
         Infinity,
       ));
@@ -157,7 +157,7 @@ async function chooseProjects(
   const lines = neighbors.map((neighbor, at) => {
     const shared = [...named, ...neighbors.slice(0, at)].find((each) => tiesOf(each, neighbor).length > 0)!;
     const ties = tiesOf(shared, neighbor).map(tieText).join(" and ");
-    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} moves it too`;
+    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} migrates it too`;
   });
   await io.err(formatLines(lines));
   const names = neighbors.map(({ name }) => name);
@@ -187,7 +187,7 @@ export function sourceOf(
   );
   if (file.length === 0 || dirname(file[0]) !== cwd || ![...file, ...envFile].every(existsSync)) {
     throw new CommandError(printable(
-      `${action}: the containers of ${name} do not lead to its Compose files; run "docker compose up -d --force-recreate" in their folder`,
+      `${action}: the containers of ${name} do not record where its Compose files are; run "docker compose up -d --force-recreate" in its project directory`,
       Infinity,
     ));
   }
@@ -238,12 +238,12 @@ function planCuts(
     const lone = cuts.flatMap(({ kind, name }) => kind === "container" ? name : []);
     const ways = [
       ...flags.length > 0 ? [`add ${flags.join(" ")}`] : [],
-      ...lone.length > 0 ? [`stop ${lone.join(", ")}, which cannot move without a Compose file`] : [],
+      ...lone.length > 0 ? [`stop ${lone.join(", ")}, which cannot be migrated without a Compose file`] : [],
     ];
     throw new UsageError(printable(
       `${action}: ${cuts.map(cutText).join("; ")}; ${
         ways.join(" and ")
-      }, or accept that in a terminal, without --yes`,
+      }, or confirm in a terminal, without --yes`,
       Infinity,
     ));
   }
@@ -260,7 +260,7 @@ function planCuts(
 function cutText({ kind, name, containers, ties }: Neighbor & { ties: Tie[] }): string {
   const losses = ties.map((tie) =>
     tie.kind === "network"
-      ? `lose its connections to what leaves ${tieText(tie)}`
+      ? `no longer reach the migrated services on ${tieText(tie)}`
       : `no longer see the current files of ${tieText(tie)}`
   );
   const members = kind === "project" ? ` (${containers.map(nameOf).join(", ")})` : "";

@@ -44,8 +44,8 @@ export function leftMountProblem(move: UnplannedMove): string | undefined {
       : keepsVolume({ ...held, source }, { given, move });
     if (!isKept) return differenceText(held, { given, move });
     if (given?.type === "bind" && held.isWritable && hasFolder(held, given.source) === false) {
-      return `Docker's container ${name} has other files at ${target} than ${given.source}, which was replaced or hidden since its start; ` +
-        `undo that, or fetch them with "docker cp ${name}:${target} FOLDER" and run "docker restart ${name}"`;
+      return `Docker's container ${name} sees different files at ${target} than ${given.source}, because that path was replaced or mounted over after the container started; ` +
+        `undo that, or save the container's files with "docker cp ${name}:${target} DIR" and run "docker restart ${name}"`;
     }
   }
 }
@@ -138,8 +138,8 @@ function differenceText(held: HeldMount, { given, move }: Comparison): string {
   return `Docker's container ${
     nameOf(container)
   } has ${had} at ${target}, where these Compose files mount ${wanted}; ` +
-    "give the -f and --env-file that name it, or add it to the files. " +
-    `To go on without that data${
+    "pass the -f and --env-file that define Docker's mount, or add that mount to the Compose files. " +
+    `To continue without that data${
       isInherited ? " and the service's anonymous volumes" : ""
     }, first run "${recreate}"`;
 }

@@ -28,7 +28,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
   const action = actionOf(deployment);
   if (services.length > 0) {
     throw new UsageError(
-      `${action}: --from-docker moves a whole project; name no services, and other projects with --with`,
+      `${action}: --from-docker migrates a whole project, so do not name services; to migrate other projects too, use --with`,
     );
   }
   const bind = bindsOf(application.services).find(({ path, mount }) =>
@@ -38,7 +38,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
   throw new UsageError(
     `${action}: it mounts ${
       printable(bind.path)
-    } of this machine, and the agent at ${api.address} may be on another; ` +
+    } of this machine, and the agent at ${api.address} may run on another machine; ` +
       "make this machine a node, and run the command without --api and --context",
   );
 }
@@ -53,8 +53,8 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
     await insist(formatLines(plan.otherVersions.map((text) => `! ${text}`)), {
       ...deployment,
       action,
-      reason: "--yes changes no version",
-      advice: 'first run the version that you want with "docker compose up -d", or answer at a terminal',
+      reason: "--yes does not confirm a change of image version",
+      advice: 'first run the version that you want with "docker compose up -d", or confirm in a terminal',
     });
   }
   project.builds = project.builds.filter(({ image }) =>
@@ -115,7 +115,7 @@ export function failureOf(deployment: Pick<Deployment, "project">): (cause: unkn
 }
 
 export function actionOf({ project: { application } }: Pick<Deployment, "project">): string {
-  return `Cannot move "${application.name}" from Docker`;
+  return `Cannot migrate "${application.name}" from Docker`;
 }
 
 /** Reports whether the command calls an agent at an address of this machine. */

@@ -45,7 +45,7 @@ Deno.test("a first deployment finds the volumes of a stopped Docker on its disk"
     refused.err,
     /in the volume my_shop_data; once Docker runs, .*--from-docker.*--no-from-docker/,
   );
-  assert.match((await shop.up("--dry-run")).err, /^warning: Docker does not answer, and has data/m);
+  assert.match((await shop.up("--dry-run")).err, /^warning: Docker does not respond, but has data/m);
   assert.equal((await shop.up("--no-from-docker")).code, 0);
 });
 
@@ -54,7 +54,7 @@ Deno.test("a deployment that has only some of Docker's volumes does not start", 
   await using shop = await setUp("Cannot connect to the Docker daemon", compose, ["my-shop_a"]);
   for (const name of ["a", "b"]) await Deno.mkdir(`${shop.dir}/volumes/my_shop_${name}`, { recursive: true });
   const { code, err } = await shop.up("--yes");
-  assert.match(err, /the cluster lacks my-shop_b; after "hypercore volume remove" for my-shop_a,/);
+  assert.match(err, /the cluster does not have my-shop_b; after "hypercore volume remove" for my-shop_a,/);
   assert.equal(code, 2);
 });
 
@@ -99,7 +99,7 @@ Deno.test("a user who may not ask Docker gets a warning, and no move", async () 
     (await shop.up("--from-docker")).err,
     /permission denied while trying to connect; run this command as root\n$/,
   );
-  assert.match((await shop.up("--from-docker", "db")).err, /moves a whole project/);
+  assert.match((await shop.up("--from-docker", "db")).err, /migrates a whole project/);
 });
 
 Deno.test("a folder of this machine does not move to an agent elsewhere", async () => {
@@ -107,6 +107,6 @@ Deno.test("a folder of this machine does not move to an agent elsewhere", async 
   const { err } = await shop.up("--from-docker", "--api", "192.0.2.1:8000");
   assert.match(
     err,
-    /it mounts \/srv\/uploads of this machine, and the agent at 192\.0\.2\.1:8000 may be on another/,
+    /it mounts \/srv\/uploads of this machine, and the agent at 192\.0\.2\.1:8000 may run on another machine/,
   );
 });

@@ -71,8 +71,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   if (finding === undefined) return;
   if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
   const text = printable(finding.text, Infinity);
-  const { effect = "takes it along" } = finding;
-  const ways = `${finding.command} ${effect}, and --no-from-docker starts without it`;
+  const { effect = "migrates that data" } = finding;
+  const ways = `${finding.command} ${effect}, and --no-from-docker starts without that data`;
   if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
   if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
   await io.err(`${text}; ${finding.command} ${effect}.\n`);
@@ -104,7 +104,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
     ),
     // A copy of such files could be damaged. writers.ts guards real paths.
     ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
-      .filter((path) => !belongsToNode(path)).map((path) => `${path}, which it can still write`),
+      .filter((path) => !belongsToNode(path)).map((path) => `${path}, which Docker can still write to`),
   ];
   const project = [...named, ...others].find((each) => dataOf(each).length > 0);
   return project && {
@@ -147,7 +147,7 @@ async function searchDisk(
       )
     );
     return found.length === 0 ? undefined : {
-      text: `Docker does not answer, and has data of this project, in ${
+      text: `Docker does not respond, but has data of this project, in ${
         found.sort().map((name) => `the volume ${name}`).join(" and ")
       }`,
       copies: keys.flatMap((key) =>
@@ -183,9 +183,9 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
     ...found,
     text: `the data of ${
       missing.join(", ")
-    } was deleted. Docker has only an older state of it, but a backup has a newer one`,
+    } was deleted. Docker has only an old copy of that data, and a backup has a newer copy`,
     command: `"hypercore backup restore ${project.application.name}"`,
-    effect: "brings that back",
+    effect: "restores the backup",
   };
 }
 
@@ -203,11 +203,11 @@ async function comparedWithCluster(found: Finding, deployment: Deployment): Prom
   return {
     ...found,
     text: isNewer
-      ? `${found.text}, and the cluster lacks ${missing.map(({ volume }) => volume).join(", ")}`
-      : "Docker has started this project again, and its data may be newer than the volumes here",
+      ? `${found.text}, and the cluster does not have ${missing.map(({ volume }) => volume).join(", ")}`
+      : "Docker has started this project again, and its data may be newer than the cluster's volumes",
     command: `after "hypercore volume remove" for ${
       volumes.map(({ name }) => name).join(", ")
-    }, which deletes the data here, ${command}${
+    }, which deletes the cluster's data, ${command}${
       isNewer ? ` or, without deleting anything, ${importCommand(missing)}` : ""
     }`,
   };
@@ -226,7 +226,7 @@ async function leftInDocker(
   if (missing.length === 0) return undefined;
   const names = missing.map(({ volume }) => volume).join(", ");
   return {
-    text: `Docker has data for ${names}, which would start empty here`,
+    text: `Docker has data for ${names}, which would start empty in the cluster`,
     command: importCommand(missing),
     copies: missing,
   };

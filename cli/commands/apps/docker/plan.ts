@@ -57,7 +57,7 @@ export function planText(plan: MovePlan): string {
       })`
     ),
     ...exposedServices(plan).map((name) =>
-      `! clients reach ${name} on the node's network at once; if the move then fails, Docker serves without what they wrote, which stays in the cluster`
+      `! clients reach ${name} on the host network as soon as it starts; if the migration then fails, Docker runs the project again, and what those clients wrote stays only in the cluster`
     ),
   ]);
 }
@@ -87,7 +87,7 @@ export function planWarnings(plan: MovePlan, shared: readonly string[]): string 
       Object.keys(image.Config.Volumes ?? {}).map((path) => path.replace(/(.)\/$/, "$1"))
         .filter((path) => !template!.mounts.some(({ target }) => target === path))
         .map((path) =>
-          `${path} of ${name} starts empty, because no container tells which anonymous volume it had`
+          `${path} of ${name} starts empty, because no container is left to show which anonymous volume it used`
         )
     )
   );
@@ -98,13 +98,15 @@ export function planWarnings(plan: MovePlan, shared: readonly string[]): string 
     )
   );
   return formatLines([
-    ...kept.map(({ volume }) => `the external volume ${volume} is here already, so Docker's is not copied`),
+    ...kept.map(({ volume }) =>
+      `the external volume ${volume} already exists in the cluster, so Docker's volume is not copied`
+    ),
     ...volumesLeft(plan, [...copies, ...kept]).filter((name) => !shared.includes(name)).map((name) =>
-      `Docker's volume ${shortName(name)} is not copied, because no service here mounts it`
+      `Docker's volume ${shortName(name)} is not copied, because no deployed service mounts it`
     ),
     ...declared,
     ...plan.idMaps && shifted
-      ? ["files in mounted folders keep the owners to which Docker's userns-remap has shifted them"]
+      ? ["files in bind mounts keep the owners to which Docker's userns-remap has shifted them"]
       : [],
   ].map((text) => `warning: ${text}`));
 }

@@ -70,7 +70,7 @@ export async function refuseIfPresent(
   const { name, services } = application;
   if (await findApplication(api, name) !== undefined) {
     throw new CommandError(
-      `${action}: it is here already, and its data may be newer than Docker's; deploy without --from-docker, ` +
+      `${action}: it is already deployed in the cluster, and its data may be newer than Docker's; deploy without --from-docker, ` +
         `or first delete it and that data with "hypercore down ${name} --volumes"`,
     );
   }

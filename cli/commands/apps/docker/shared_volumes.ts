@@ -35,7 +35,7 @@ export function volumesToShare(
   throw new CommandError(
     `${action}: other projects share its volume ${
       volumes[0]
-    }, which must be mounted on this machine for that; ` +
+    }, so that volume must be mounted on this machine; ` +
       "run this as root on a node, without --no-in-place, --api, --context and --token",
   );
 }

@@ -51,10 +51,12 @@ export async function findDocker(
 /** Asks the engine of this machine. Throws {@linkcode CommandError} with a reason. */
 export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocker, "project">> {
   const engine = DockerEngine.find(io);
-  if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
+  if (engine === undefined) throw new CommandError("the docker command is not in the PATH");
   const address = await engine.address();
   if (!address.startsWith("unix://")) {
-    throw new CommandError(`its engine is at ${address}; run this command on that machine, with its socket`);
+    throw new CommandError(
+      `the Docker engine is at ${address}; run this command on that machine, with the engine's local socket`,
+    );
   }
   const [info, docker] = await Promise.all([engine.info(), engine.state()]).catch((error) => {
     const advice = /permission denied/i.test(error.message) ? "run this command as root" : "start Docker";
@@ -75,7 +77,9 @@ export async function requireAllData(
   const images = await engine.inspect("image", [...new Set(project.containers.map(({ Image }) => Image))]);
   const idMaps = has("userns", info) ? idMapsOfEngine(info, io) : undefined;
   const move = { application, project, docker, folder, images, idMaps };
-  const { usernsObstacle } = await api.client(NodeService).info({}).catch(api.failure("Cannot ask the node"));
+  const { usernsObstacle } = await api.client(NodeService).info({}).catch(
+    api.failure("Cannot query the node"),
+  );
   const problem = folderProblem(project, deployment) ?? leftMountProblem(move) ??
     (usernsObstacle === "" ? await ownerProblem(move) : undefined);
   if (problem !== undefined) throw new CommandError(problem);
@@ -126,7 +130,7 @@ function chooseProject(
   }
   const [other] = projectsIn(folders, projects);
   if (other !== undefined) {
-    throw new CommandError(`Docker has this folder as the project ${other.name}; add -p ${other.name}`);
+    throw new CommandError(`Docker runs this directory as the project ${other.name}; add -p ${other.name}`);
   }
   const others = projects.length === 0 ? "" : `, only of ${namesOf(projects)}; -p NAME selects one`;
   throw new CommandError(`Docker has no containers or volumes of such a project${others}`);
@@ -141,7 +145,9 @@ function folderProblem(
     writtenPaths(project.containers).some((path) => isWithin(path, each)) && existsSync(each) &&
     Deno.realPathSync(each) !== folder
   );
-  if (other !== undefined) return `Docker's project keeps data in ${other}; run this command in that folder`;
+  if (other !== undefined) {
+    return `Docker's project keeps data in ${other}; run this command in that directory`;
+  }
   try {
     for (const { path } of Deno.uid() === 0 ? [] : localMounts) Array.from(entriesAt(realPath(path)));
   } catch (error) {
@@ -157,7 +163,7 @@ function has(option: string, { SecurityOptions }: DockerInfo): boolean {
 export function idMapsOfEngine(info: DockerInfo, io: Deployment["io"]): IdMaps | undefined {
   if (has("rootless", info)) {
     throw new CommandError(
-      'the owners of files are shifted in rootless Docker; copy each volume with tar in a container, and "hypercore volume import" or "export"',
+      'rootless Docker remaps the owners of files; copy each volume with tar in a container, and "hypercore volume import" or "export"',
     );
   }
   if (!has("userns", info)) return undefined;
@@ -168,6 +174,6 @@ export function idMapsOfEngine(info: DockerInfo, io: Deployment["io"]): IdMaps |
   });
   if (maps !== undefined) return maps;
   throw new CommandError(
-    `Docker shifts the owners of files, and /etc/subuid and /etc/subgid have no ranges for ${rootDir}`,
+    `Docker remaps the owners of files (userns-remap), but /etc/subuid and /etc/subgid have no ranges for ${rootDir}`,
   );
 }

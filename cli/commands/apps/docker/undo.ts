@@ -31,7 +31,7 @@ export async function returnToDocker(
   for (const takeOver of changes.takeOvers.toReversed()) {
     if (await discard(takeOver, { ...undoing, journal })) continue;
     await undoing.io.err(
-      `warning: "${takeOver.application}" serves already and may have new data, so nothing returns to Docker\n`,
+      `warning: "${takeOver.application}" is already serving clients and may have new data, so the migration is not rolled back\n`,
     );
     await raiseBarriers(changes.covers, undoing.io);
     return false;
@@ -81,14 +81,14 @@ async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoi
   const blocked = covers.filter(({ isRaised }) => isRaised);
   if (stoppedProjects.length + blocked.length === 0) return;
   const engine = DockerEngine.find(io);
-  if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
+  if (engine === undefined) throw new CommandError("the docker command is not in the PATH");
   await engine.info(); // after a boot, Docker may start later than the agent
   for (const { application } of blocked) await liftBarrier(application, engine);
   for (const project of stoppedProjects.toReversed()) {
     const problems = await restoreProject(project, { engine, io });
     const names = project.stages.flat().map(({ name }) => name).sort();
     await io.err(formatLines([
-      ...problems.map((problem) => `warning: Cannot bring Docker's project back: ${problem}`),
+      ...problems.map((problem) => `warning: Cannot restart the project in Docker: ${problem}`),
       ...problems.length === 0 && names.length > 0 ? [`Docker runs ${names.join(", ")} again`] : [],
     ]));
   }
@@ -100,7 +100,7 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
   const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
   for (const { application } of covers.filter(({ paths }) => paths.length > 0)) {
     await api.client(CoverService).settle({ application }).catch(
-      api.failure(`Cannot release the folders of "${application}"`),
+      api.failure(`Cannot release the directories of "${application}"`),
     ).catch(warn);
   }
   for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
@@ -140,7 +140,7 @@ async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }:
     }
   }
   await warn(
-    `Docker lacks whatever "${application}" has written during the move, which is kept in ${
+    `Docker does not have the data that "${application}" wrote during the migration. That data is kept in ${
       [...kept, ...stuck].join(", ")
     }; ` +
       '"hypercore volume export NAME" fetches a volume, and "hypercore volume remove NAME" deletes it',

@@ -27,13 +27,13 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   if (service === undefined) return;
   await insist(
     formatLines([
-      `! Docker has another version of ${service} than the cluster last ran, and may have updated its data`,
+      `! Docker has a different version of ${service} than the cluster last ran, and may have updated its data`,
     ]),
     {
       ...deployment,
-      reason: "--yes changes no version",
+      reason: "--yes does not confirm a change of image version",
       advice:
-        "take Docker's with \"docker compose create\" and --from-docker, or keep the cluster's with --no-from-docker",
+        "use Docker's version with \"docker compose create\" and --from-docker, or keep the cluster's with --no-from-docker",
     },
   );
 }

@@ -35,8 +35,8 @@ export async function sizeOf({ Name, Mountpoint }: DockerVolume): Promise<number
   } catch (error) {
     throw new CommandError(
       error instanceof Deno.errors.NotFound
-        ? `this machine has no folder ${Mountpoint} of the volume ${Name}; run this command on the machine of Docker's engine`
-        : `the folder ${Mountpoint} of the volume ${Name} cannot be read; run this command as root`,
+        ? `this machine has no directory ${Mountpoint} of the volume ${Name}; run this command on the machine of Docker's engine`
+        : `the directory ${Mountpoint} of the volume ${Name} cannot be read; run this command as root`,
     );
   }
   return await diskUsage(Mountpoint);

@@ -100,11 +100,11 @@ function refusal(
 ): CommandError {
   const name = nameOf(container);
   const way = isStartedIn(container, project)
-    ? 'move the project with "hypercore up --from-docker", or run "docker compose stop"'
+    ? 'migrate the project with "hypercore up --from-docker", or run "docker compose stop"'
     : `run "docker update --restart=no ${name}" and "docker stop ${name}"`;
   const reason = answers
     ? `Docker's container ${name} writes ${path}, and a second writer could damage the data; ${way}`
-    : `this machine's Docker does not answer, and its container ${name} can write ${path}; start Docker, or uninstall it`;
+    : `this machine's Docker does not respond, and its container ${name} can write ${path}; start Docker, or uninstall it`;
   return new CommandError(printable(`${action}: ${reason}`, Infinity));
 }
 

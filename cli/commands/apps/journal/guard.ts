@@ -61,7 +61,11 @@ async function settle(path: string, io: Io): Promise<void> {
   try {
     await undoStored(journal, { path, io: output.io });
   } catch (error) {
-    output.log(formatLines([`the deployment is neither undone nor complete yet: ${reasonOf(error)}`]));
+    output.log(
+      formatLines([
+        `the interrupted deployment could not be completed or rolled back yet: ${reasonOf(error)}`,
+      ]),
+    );
     throw error;
   } finally {
     await output.flushed;

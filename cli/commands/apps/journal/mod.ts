@@ -73,12 +73,12 @@ export class CommandJournal implements Journal, AsyncDisposable {
       await startGuard(path, io);
     } catch (cause) {
       throw new CommandError(
-        `${action}: it could not be undone if this command died: ${reasonOf(cause)}`,
+        `${action}: the journal that allows a rollback after a crash cannot be set up: ${reasonOf(cause)}`,
         exitCode.failed,
         { cause },
       );
     }
-    await io.err(`if you lose this terminal, the outcome is in ${path}.log\n`);
+    await io.err(`if this terminal disconnects, you can read the result in ${path}.log\n`);
   }
 
   add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void> {

@@ -32,7 +32,7 @@ export function chooseKind(
     }
     if (isRoot && io.env("CI") && !options.fromDocker) {
       throw refuse(
-        `${subject}, which a pipeline may delete (CI is set); "up --in-place" keeps the data there, and ${copy}`,
+        `${subject}, which a CI pipeline may delete (the variable CI is set); "up --in-place" keeps the data there, and ${copy}`,
       );
     }
   }

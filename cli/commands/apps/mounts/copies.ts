@@ -156,7 +156,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   const { project, rows } = planning;
   const { type, realPath } = row.facts!;
   const service = project.application.services.find(({ name }) => name === mount.service)!;
-  if (!["file", "folder", "absent"].includes(type)) throw new Error("it is neither a file nor a folder");
+  if (!["file", "folder", "absent"].includes(type)) throw new Error("it is neither a file nor a directory");
   if (
     type === "absent" && !service.template!.mounts.find(({ target }) => target === mount.target)!.createSource
   ) {
@@ -171,7 +171,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   const filled = { volume, label, path: outer.facts!.realPath, mount: outer.mounts[0] };
   if (service.isGlobal && hasFiles(filled.path)) {
     throw new Error(
-      "a global service gets only files that no service writes; add :ro, or use a volume or a path of the nodes",
+      "a global service can get the project's files only if no service writes to them; add :ro, or use a volume or a host path that exists on every node",
     );
   }
   if (outer.facts!.type === "file") return await filledFile({ ...filled, target: mount.target }, planning);
@@ -222,13 +222,13 @@ function noteOn(
   if (row.facts!.type === "absent" && isFileName(label, mount.target)) {
     return {
       kind: "action",
-      text: `there is no file "${label}", so ${mount.service} gets an empty folder, as in Docker`,
+      text: `there is no file "${label}", so ${mount.service} gets an empty directory, as in Docker`,
     };
   }
   if (row.kind === "filled" || mount.isReadOnly) return undefined;
   return {
     kind: "action",
-    text: `${label} is sent to each replica of ${mount.service}, which cannot change it`,
+    text: `${label} is uploaded to each replica of ${mount.service} as a read-only copy`,
   };
 }
 

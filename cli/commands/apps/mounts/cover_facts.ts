@@ -98,8 +98,8 @@ export async function usedPaths({ known, api, action }: Deployment): Promise<Use
 async function machineObstacle(folder: string, deployment: Deployment): Promise<string | undefined> {
   const { known } = deployment;
   const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, folder));
-  if (shared !== undefined) return `${shared.path} is a covered folder of ${shared.application}`;
-  if (isCommon(folder, deployment)) return "it is a home directory or system folder";
+  if (shared !== undefined) return `${shared.path} is a managed directory of ${shared.application}`;
+  if (isCommon(folder, deployment)) return "it is a home directory or system directory";
   return await rootAccess(deployment)!.coverObstacle(folder);
 }
 

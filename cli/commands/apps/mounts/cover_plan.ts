@@ -53,7 +53,7 @@ export async function planCovering(
   const job = users.find(({ service }) => service === undefined);
   if (job !== undefined) {
     throw new CommandError(
-      printable(`${action}: ${job.owner} uses ${job.path}; wait for its end, or remove it`, Infinity),
+      printable(`${action}: ${job.owner} uses ${job.path}; wait until it exits, or remove it`, Infinity),
     );
   }
   const plan = {
@@ -120,29 +120,35 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
     ? `, and stops ${stoppedServices.join(", ")} to complete the copy`
     : "";
   const lines = [
-    ...folders.length > 0 ? [`! covers ${subjects}${stop}`] : [],
-    ...obstacle ? [`= does not cover all of ${projectFolder}: ${obstacle}`] : [],
+    ...folders.length > 0
+      ? [
+        `! converts ${subjects} to ${
+          folders.length > 1 ? "managed directories" : "a managed directory"
+        }${stop}`,
+      ]
+      : [],
+    ...obstacle ? [`= converts only parts of ${projectFolder}, not the whole directory: ${obstacle}`] : [],
     ...repository
       ? [`= Git will not find its repository from ${projectFolder}; run it in ${repository}`]
       : [],
     ...new Set(
       around.map(({ owner, path }) =>
-        `! ${owner} uses ${path}, and may no longer see the covered files in it`
+        `! ${owner} uses ${path}, and may no longer see the files of the managed directories in it`
       ),
     ),
     ...sharedVolumes.map(({ path, volume }) =>
-      `! shows the volume ${volume} to other applications at ${path}`
+      `! mounts the volume ${volume} at ${path}, so that other applications can share it`
     ),
   ];
   const general = [
-    "A covered folder is a volume that is mounted at the folder's own path. The original is set aside.",
-    'It cannot itself be renamed, "rsync -x" skips it, and every access fails while another node has the data.',
+    "A managed directory is a volume that is mounted at the directory's own path, so that it can be mirrored and backed up. The old directory is set aside.",
+    'The managed directory itself cannot be renamed, "rsync -x" skips it, and every access fails while another node has the data.',
   ];
   return {
     text: formatLines(lines),
     general: folders.length > 0 ? general : [],
     needsConsent: lines.length > 0,
-    alternative: folders.length > 0 ? "--exclude-folder PATH leaves a folder as it is" : undefined,
+    alternative: folders.length > 0 ? "--exclude-folder PATH leaves a directory as it is" : undefined,
   };
 }
 

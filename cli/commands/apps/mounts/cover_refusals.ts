@@ -25,9 +25,9 @@ function inclusionProblem(
   const isCovered = rows.some((row) => row.folder !== undefined && isWithin(folder, row.folder));
   if (isCovered || known.folders?.excluded.includes(folder)) return undefined;
   const reason = isAtHome
-    ? obstacleOf(folder, facts) ?? "no service with copies or backups mounts it, or a path in it"
-    : "only root on its node can, without --no-in-place";
-  return `--include-folder cannot cover ${folder}: ${reason}`;
+    ? obstacleOf(folder, facts) ?? "no service that has mirrors or backups mounts it or a path in it"
+    : "this needs root on the node that has the directory, and does not work with --no-in-place";
+  return `--include-folder cannot convert ${folder} to a managed directory: ${reason}`;
 }
 
 /** Concerns the written paths of other machines. One that is in use counts only if this command has the flags. */
@@ -41,7 +41,9 @@ function remoteProblem(row: PathRow, { facts, known, options }: Checked): string
   const holder = known.homes.find(({ paths }) => paths.includes(path));
   if (holder !== undefined && options.copies === undefined && options.backup === undefined) return undefined;
   const way = writer.nodes === "each"
-    ? "each node has its own; use a named volume"
-    : `only root on ${holder?.node ?? "its node"} can cover it, for a service that runs there; deploy there`;
-  return `${writer.service} would write to ${path} without copies or backups, because ${way}, or accept that with --exclude-folder ${path}`;
+    ? "each node has its own directory at that path; use a named volume"
+    : `only root on ${
+      holder?.node ?? "its node"
+    } can convert it to a managed directory, for a service that runs there; deploy on that node`;
+  return `${writer.service} would write to ${path} without mirrors or backups, because ${way}, or accept that with --exclude-folder ${path}`;
 }

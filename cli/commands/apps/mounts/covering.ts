@@ -55,13 +55,13 @@ export async function stopUsers(
   const code = await followRollout({
     api,
     application,
-    action: `Cannot stop the services of "${application}" that use its folders`,
+    action: `Cannot stop the services of "${application}" that use its directories`,
     call: (options) => api.client(AppService).stop({ application, services }, options),
   }, { ...io, out: () => Promise.resolve() });
   stopped.isSettled = true;
   await journal.save();
   if (code === exitCode.ok) return;
-  throw new CommandError(`${action}: its services must stop before their folders are copied`);
+  throw new CommandError(`${action}: its services must stop before their directories are copied`);
 }
 
 /** Waits until the paths lead to their volumes. Throws {@linkcode CommandError} if the agent cannot mount one. */
@@ -71,7 +71,7 @@ export async function awaitCovers(covering: Covering): Promise<void> {
   let states = await settle(covering, { interrupt });
   for (let waitedMs = 0; waitedMs < ARRIVAL_MS; waitedMs += POLL_MS) {
     if (states.every(({ state }) => state !== "away")) break;
-    if (waitedMs === 0) await io.err("waiting for the data to come to this node\n");
+    if (waitedMs === 0) await io.err("waiting for the data to move to this node\n");
     await sleep(POLL_MS, interrupt.signal).catch(api.failure(action, interrupt));
     states = await settle(covering, { interrupt });
   }
@@ -79,7 +79,10 @@ export async function awaitCovers(covering: Covering): Promise<void> {
   const failed = states.find(({ problem }) => problem !== "");
   if (failed === undefined) return;
   throw new CommandError(
-    printable(`Cannot cover ${failed.path}: ${failed.problem}; the agent keeps trying`, Infinity),
+    printable(
+      `Cannot convert ${failed.path} to a managed directory: ${failed.problem}; the agent keeps trying`,
+      Infinity,
+    ),
   );
 }
 
@@ -106,16 +109,16 @@ export async function reportCovers(all: readonly Covering[]): Promise<void> {
     ...each.warning.split("\n").filter(Boolean),
     ...each.lateChanges.length > 0 ? [lateChangesText(each, known.node)] : [],
     ...each.state === "away"
-      ? [`every access to ${each.path} fails until its data has come to this node`]
+      ? [`every access to ${each.path} fails until its data has moved to this node`]
       : [],
   ]);
   const isInside = all.some(({ cover }) => taken.some(({ path }) => isWithin(cover.shellFolder, path)));
   await io.err(formatLines([
     ...taken.map(({ path, original }) =>
-      `${path} is covered${original && `; the original is at ${original}`}`
+      `${path} is now a managed directory${original && `; the old directory is at ${original}`}`
     ),
     ...Array.from(new Set(warnings), (text) => `warning: ${text}`),
-    ...isInside ? ['run "cd ." in each shell that is in a covered folder, to see its files again'] : [],
+    ...isInside ? ['run "cd ." in each shell that is in a managed directory, to see its files again'] : [],
   ]));
 }
 
@@ -134,6 +137,6 @@ async function settle(
     { application, awaitsInspection },
     interrupt.callOptions,
   )
-    .catch(api.failure(`Cannot cover the folders of "${application}"`, interrupt));
+    .catch(api.failure(`Cannot set up the managed directories of "${application}"`, interrupt));
   return covers.filter(({ path }) => paths.includes(path));
 }

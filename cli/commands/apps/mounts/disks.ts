@@ -30,7 +30,7 @@ export function diskChangeParagraph(
     needsConsent: true,
     isOnce: true,
     general: [
-      `Volumes are in the data directory, ${dataDir}. "hypercore install --data-dir" gives a new node another one.`,
+      `Volumes are stored in the data directory, ${dataDir}. To choose another data directory for a new node, use "hypercore install --data-dir".`,
     ],
   };
 }

@@ -22,8 +22,8 @@ export function excludedFolders(deployment: Mounting): string[] {
     const folder = known.folders?.volumes.find((each) => isWithin(path, each.path));
     if (folder !== undefined) {
       throw refuse(
-        `lies in the covered folder ${folder.path}; move it out of that folder, ` +
-          'or first make that a plain folder again with "hypercore down --to-docker"',
+        `is inside the managed directory ${folder.path}; move it out of that directory, ` +
+          'or first make that a plain directory again with "hypercore down --to-docker"',
       );
     }
     if (added.includes(path) && commonFolder([path], used) === undefined) {

@@ -45,7 +45,7 @@ export async function planFilling(
     const origin = known.folders?.origins.find(({ volume }) => volume === each.volume);
     if (origin?.isIncomplete || !nodes.has(each.volume)) unfilled.push(each);
     else {
-      const advice = `; ${flagsFor([each.mount], "keep")} goes on with its volume`;
+      const advice = `; ${flagsFor([each.mount], "keep")} keeps using its volume`;
       if (!["", origin?.digest].includes(await digestOf(each, advice))) changed.push(each);
     }
   }
@@ -54,11 +54,11 @@ export async function planFilling(
   throw new CommandError(printable(
     `${action}: the files in ${
       changed.map(({ label }) => label).join(", ")
-    } have changed, and a writable path fills its volume only once. ` +
-      `Add ${flagsFor(changed.map(({ mount }) => mount), "keep")} to go on with the volume, ` +
-      `into which "hypercore cp FILE ${project.application.name}/${mountName(mount)}" copies files. ` +
+    } have changed, but the files of a writable mount are copied into its volume only on the first deploy. ` +
+      `Add ${flagsFor(changed.map(({ mount }) => mount), "keep")} to keep using the volume as it is; ` +
+      `"hypercore cp FILE ${project.application.name}/${mountName(mount)}" copies files into it. ` +
       "If no service writes there, add :ro, and each deploy replaces the files. " +
-      `After "down", "hypercore volume remove ${volume}" deletes what services have written, and the next deploy fills it anew`,
+      `After "down", "hypercore volume remove ${volume}" deletes what services have written, and the next deploy copies the files again`,
     Infinity,
   ));
 }

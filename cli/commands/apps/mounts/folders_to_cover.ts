@@ -65,7 +65,10 @@ export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFact
     const reasons = candidates.map((folder) => obstacleOf(folder, facts));
     const folder = candidates[reasons.indexOf(undefined)];
     if (folder !== undefined) chosen.add(folder);
-    else obstacles.set(path, reasons.at(-1) ?? "it is only read, and lies outside the project");
+    else {obstacles.set(
+        path,
+        reasons.at(-1) ?? "it is mounted read-only, and is outside the project directory",
+      );}
   }
   const all = [...chosen];
   const folders = all.filter((each) => !all.some((outer) => outer !== each && isWithin(each, outer)));
@@ -86,11 +89,11 @@ export function obstacleOf(
   const { projectFolder } = facts;
   const excluded = facts.excluded.find((path) => overlaps(path, folder));
   if (excluded !== undefined) {
-    return isWithin(folder, excluded) ? "it is excluded" : `it contains the excluded ${excluded}`;
+    return isWithin(folder, excluded) ? "it is excluded" : `it contains the excluded path ${excluded}`;
   }
-  if (folder !== projectFolder && isWithin(projectFolder, folder)) return "it contains the project's folder";
+  if (folder !== projectFolder && isWithin(projectFolder, folder)) return "it contains the project directory";
   const covered = facts.covered.find((path) => isWithin(path, folder));
-  if (covered !== undefined) return `${covered} is covered already`;
+  if (covered !== undefined) return `${covered} is already a managed directory`;
   const foreign = facts.foreign.find(({ path, isMovingIn }) =>
     isWithin(path, folder) && (!isMovingIn || folder === projectFolder)
   );

@@ -64,10 +64,10 @@ export function requireClosedFolder(
   const open = root.openPathAt(folder);
   if (open === undefined) return;
   const remedy = open.isFlag
-    ? "remove that from the agent's --allow-mount"
+    ? "remove that path from the agent's --allow-mount"
     : `run: sudo hypercore node disallow ${open.path}`;
   throw new CommandError(printable(
-    `${action}: every workload may mount ${open.path}, and thus files of the project; use another folder, or ${remedy}`,
+    `${action}: every workload may mount ${open.path}, which would expose the project's files; use another directory, or ${remedy}`,
     Infinity,
   ));
 }

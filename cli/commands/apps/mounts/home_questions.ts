@@ -16,8 +16,8 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   );
   await insist(formatLines(lines), {
     ...deployment,
-    reason: "that reverts an image, which --yes does not allow",
-    advice: `write ${reverted[0].present} into the Compose file, or answer at a terminal`,
+    reason: "the deploy would revert an image, and --yes does not confirm that",
+    advice: `write ${reverted[0].present} into the Compose file, or confirm in a terminal`,
   });
 }
 
@@ -28,12 +28,12 @@ export async function confirmOlderJob(service: string, job: Mounting): Promise<v
   const { deployed, present } = stale;
   await insist(
     formatLines([
-      `! the job runs ${deployed} on the data of ${service}, which "hypercore update" has given ${present}`,
+      `! the job runs ${deployed} on the data of ${service}, which "hypercore update" has changed to ${present}`,
     ]),
     {
       ...job,
-      reason: "that starts an earlier image on live data, which --yes does not allow",
-      advice: `write ${present} into the Compose file, or answer at a terminal`,
+      reason: "the job would run an earlier image on live data, and --yes does not confirm that",
+      advice: `write ${present} into the Compose file, or confirm in a terminal`,
     },
   );
 }

@@ -87,9 +87,9 @@ export function planKeptMounts(
     lines: Array.from(
       Map.groupBy(chosen.filter(({ path }) => path), ({ path }) => path),
       ([path, mounts]) =>
-        `${path} is not used: the volume ${mounts[0].guard.mount!.source} is kept instead, until ${
-          flagsFor(mounts, "switch")
-        }`,
+        `${path} is not used: the volume ${
+          mounts[0].guard.mount!.source
+        } stays mounted instead, until you deploy with ${flagsFor(mounts, "switch")}`,
     ),
   };
 }

@@ -44,16 +44,16 @@ export async function requireLivePaths(
     throw refuse(
       `${
         covered[0].path
-      } is covered; before --no-in-place, make it a plain folder with "hypercore down --to-docker"`,
+      } is a managed directory; before you use --no-in-place, make it a plain directory with "hypercore down --to-docker"`,
     );
   }
   const root = rootAccess(deployment);
   if (root === undefined) return;
   for (const { path, mountPath } of await root.strayPaths()) {
     const reason = mountPath === path
-      ? "its disk is missing or another one hides it; mend that"
-      : `they were renamed to ${mountPath}; undo that renaming`;
-    throw refuse(`${path} no longer leads to its live files, because ${reason}, and try again`);
+      ? "its disk is missing or another mount hides it; fix that"
+      : `they were renamed to ${mountPath}; rename them back`;
+    throw refuse(`${path} no longer shows the application's live files, because ${reason}, and try again`);
   }
   const mounted = (await root.covers()).filter(({ isTaken }) => isTaken).map(({ volume }) => volume);
   const bare = covered.find(({ volume }) => !mounted.includes(volume));

@@ -23,14 +23,14 @@ export function leftFilesProblem(
     if (leftAt === "" || mount === undefined || switched.includes(name)) return [];
     const path = realPath(mount.source);
     if (leftAt === `${node}:${path}` || covered.some((each) => isWithin(path, each.path))) return [];
-    if (lacksFiles(mount)) return { name, text: `${path} lacks the files of ${leftAt}` };
+    if (lacksFiles(mount)) return { name, text: `${path} does not have the files that are at ${leftAt}` };
     // Nothing here tells a fresh copy from what an earlier home or a clone has left.
     return mount.readOnly ? [] : { name, text: `${path} may be older than ${leftAt}` };
   });
   if (lacking.length === 0) return undefined;
   const flags = lacking.map(({ name }) => `--mount-data ${name}=switch`).join(" ");
   return `${[...new Set(lacking.map(({ text }) => text))].join(", and ")}; ` +
-    `copy the files that you need after "hypercore down", and then start on what is here with ${flags}`;
+    `copy the files that you need after "hypercore down", and then deploy with the files on this node by adding ${flags}`;
 }
 
 /** Reports whether the source of a bind mount is missing, or is a writable folder without data. */

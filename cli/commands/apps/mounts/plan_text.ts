@@ -100,7 +100,7 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
     text: lines.map((line) => `${printable(line, Infinity)}\n`).join(""),
     needsConsent: paths.some(({ needsConsent }) => needsConsent),
     general: paths.some(({ needsConsent, obstacle }) => needsConsent && obstacle === undefined)
-      ? ["The services get access to the marked paths."]
+      ? ["The services get access to the paths marked with !."]
       : [],
   };
 }
@@ -119,7 +119,8 @@ export async function uncoveredFolderParagraph(
   if (commonFolder([folder], [...newFolders, ...covered.map(({ path }) => path)])) return undefined;
   const wanted = await protectionOf(application, mounting);
   if (!application.services.some((service) => isProtected(service, wanted))) return undefined;
-  const line = `= does not cover ${folder}: files that you save there get no mirror or backup`;
+  const line =
+    `= ${folder} is not a managed directory: files that you save there are not mirrored or backed up`;
   return { text: `${printable(line, Infinity)}\n`, needsConsent: false };
 }
 
@@ -152,13 +153,13 @@ function fateOf({ kind, isOfEachNode, hasCopy, obstacle, copies, isBackedUp }: S
     (isBackedUp ? ", backed up" : "");
   switch (kind) {
     case "sent":
-      return "sent with each deploy";
+      return "uploaded with each deploy";
     case "filled":
-      return `fills a volume once; ${protection}`;
+      return `copied into a volume on the first deploy; ${protection}`;
     case "covered":
       return protection;
     case "real":
-      if (isOfEachNode) return "a path of the node that runs the service";
+      if (isOfEachNode) return "a host path on the node that runs the service";
       if (hasCopy) return "stays on this machine; other nodes get a copy";
       return `stays on this machine${obstacle ? `, without mirror or backup: ${obstacle}` : ""}`;
   }

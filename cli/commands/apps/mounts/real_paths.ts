@@ -44,7 +44,7 @@ export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): 
     if (away?.isOfProject) {
       throw refuse(
         away.service,
-        `${row.path}, which only ${known.node} has, and runs on other nodes; ` +
+        `${row.path}, which only ${known.node} has, but the service also runs on other nodes; ` +
           "use a named volume or an absolute path outside the project, or add :ro to all mounts of that path",
       );
     }
@@ -58,7 +58,7 @@ export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): 
     ) {
       throw refuse(
         row.mounts[0].service,
-        `${row.path}, which has the files of ${shared.application} only on ${shared.node}; run this there as root`,
+        `${row.path}, which has the files of ${shared.application} only on ${shared.node}; run this command as root on that node`,
       );
     }
     if (row.facts!.type !== "absent") continue;
@@ -77,7 +77,7 @@ export function missingFileNotes(rows: readonly PathRow[], missing: readonly str
   )
     .map(({ path, mounts: [{ service }] }) => ({
       kind: "action",
-      text: `there is no file "${printable(path)}", so ${service} gets an empty folder, as in Docker`,
+      text: `there is no file "${printable(path)}", so ${service} gets an empty directory, as in Docker`,
     }));
 }
 
@@ -131,7 +131,7 @@ function requireReviewed({ entry, source }: Allowance, { project, action }: Moun
   }
   if (project.reaches.some((each) => nodePathOf(each) === source && each.targets?.includes(target))) return;
   throw new CommandError(printable(
-    `${action}: a symbolic link leads the mount of ${source} to ${target}; if you want that, mount that path itself`,
+    `${action}: a symbolic link redirects the mount of ${source} to ${target}; if you want that, mount that path itself`,
     Infinity,
   ));
 }

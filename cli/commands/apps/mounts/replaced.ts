@@ -96,7 +96,7 @@ export function requireMounted(
   const { service, mount } = unmounted;
   throw new CommandError(printable(
     `${action}: ${service} ${replacedText(mount)}. Mount that file system again. ` +
-      `If the service is to use what is at that path now, first run "hypercore stop ${application}/${service}"`,
+      `If the service should use what is at that path now, first run "hypercore stop ${application}/${service}"`,
     Infinity,
   ));
 }

@@ -65,7 +65,9 @@ export async function sendImage(
 function layerOf(path: string): AsyncGenerator<Uint8Array> {
   const entries = entriesAt(path, IMAGE_ENTRY).map((entry) => {
     if (!basename(entry.name).startsWith(".wh.")) return entry;
-    throw new Error(`the name of ${entry.path} would mean a deleted file in an image; rename it`);
+    throw new Error(
+      `the name of ${entry.path} is reserved in images, where it marks a deleted file; rename it`,
+    );
   });
   return archiveOf(entries, { hasTimes: true });
 }

@@ -33,9 +33,9 @@ export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined
   const added = all.filter(({ folder, path }) => !folder.mounts.some(({ mount }) => mount!.source === path));
   if (added.length === 0) return undefined;
   const lines = added.map(({ service, folder: { application, path, node } }) =>
-    `! ${service.name} sees the live files that ${application} has at ${path}, so it stays on ${node}, and waits while they are away`
+    `! ${service.name} mounts the live files that ${application} has at ${path}, so it stays on ${node}, and cannot run while those files are on another node`
   );
-  const advice = 'One Compose file that lists such projects under "include" would fail over as a whole.';
+  const advice = 'To let such projects fail over together, list them under "include" in one Compose file.';
   return { text: formatLines([...new Set(lines)]), general: [advice], needsConsent: true };
 }
 

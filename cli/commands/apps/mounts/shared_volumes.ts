@@ -67,7 +67,7 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
     const { source, subpath, target, readOnly } = mount;
     const { mounts, onePerNode } = service.template!;
     const problem = service.isGlobal || onePerNode
-      ? `only one node has; let ${service.name} run on one node`
+      ? `exists on only one node; let ${service.name} run on one node`
       : absenceOf(shared);
     if (problem !== undefined) {
       throw new CommandError(printable(
@@ -83,9 +83,11 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
 }
 
 function absenceOf({ application, path, isOutdated }: SharedVolume): string | undefined {
-  if (isOutdated) return 'has returned to Docker; follow it with "hypercore down --to-docker"';
+  if (isOutdated) {
+    return 'was migrated back to Docker; migrate this project back too, with "hypercore down --to-docker"';
+  }
   if (path !== "") return undefined;
-  return `no node shows; first run "hypercore checkout ${application} FOLDER" as root on a node`;
+  return `is not mounted on any node; first run "hypercore checkout ${application} DIR" as root on a node`;
 }
 
 /** Throws {@linkcode CommandError} if other applications run with a shared volume of these covers, or can write to a covered folder. `except` names applications that leave too. */

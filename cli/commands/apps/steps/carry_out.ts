@@ -68,8 +68,8 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
       throw new CommandError(
         `Cannot block "${
           application.join('", "')
-        }" in Docker: see the warning above. The move is complete, so do not start it there; ` +
-          'remove the cause, and run "hypercore up" as root on this machine',
+        }" in Docker: see the warning above. The migration is complete, so do not start the project in Docker; ` +
+          'fix the cause, and run "hypercore up" as root on this machine',
       );
     }
   }
@@ -99,7 +99,7 @@ async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise
   const outcome = await undoChanges(journal, deployment).catch((error) =>
     io.err(
       formatLines([
-        `warning: ${reasonOf(error)}; the rest is undone in the background, once that works`,
+        `warning: ${reasonOf(error)}; the rollback is retried in the background`,
       ]),
     )
   );

@@ -64,7 +64,9 @@ export async function completeDepartures(
     const runs = departure.wasRunning &&
       await startProject(leaving, { except: departure.idleServices, recreates: departure.recreates, signal });
     await io.err(
-      `${departure.application} has left the cluster, and ${runs ? "runs in Docker" : "does not run"}\n`,
+      `${departure.application} was migrated back to Docker, and ${
+        runs ? "is running there" : "is not running"
+      }\n`,
     );
   }
   return departures.length > 0;

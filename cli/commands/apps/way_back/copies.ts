@@ -38,7 +38,7 @@ export async function openCopies(
       await copy.discard();
       await io.err(
         formatLines([
-          `note: ${destination.path} stays as it is, since an earlier run has returned that data; empty it to get that again`,
+          `note: ${destination.path} stays as it is, because an earlier run has already copied the data there; empty it to copy the data again`,
         ]),
       );
     }

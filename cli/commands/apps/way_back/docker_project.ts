@@ -135,7 +135,7 @@ async function unmountedVolume(
 
 async function directoryOf({ Name, Mountpoint, Driver, Options }: DockerVolume): Promise<string> {
   if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
-    throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);
+    throw new Error(`Docker's volume ${Name} is not a plain directory; remove it from Docker`);
   }
   return await Deno.realPath(Mountpoint);
 }
@@ -150,7 +150,11 @@ export async function requireStopped(destinations: readonly Destination[], leavi
       commonFolder(writtenPaths([each]).filter((path) => !isSystemPath(path)), paths) !== undefined)
   ).map(nameOf);
   if (running.length > 0) {
-    throw new Error(`Docker uses the files that it would replace; run "docker stop ${running.join(" ")}"`);
+    throw new Error(
+      `running Docker containers use files that the migration would replace; run "docker stop ${
+        running.join(" ")
+      }"`,
+    );
   }
 }
 

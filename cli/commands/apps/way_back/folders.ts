@@ -20,7 +20,7 @@ export async function coveredFolders({ project, known, root }: Project): Promise
   for (const { path, volume } of volumes) {
     if (Object.hasOwn(outdated, volume) || covers.some((each) => each.volume === volume)) continue;
     throw new Error(
-      `${path} is not covered on this node; first run ${
+      `${path} is not mounted as a managed directory on this node; first run ${
         checkoutCommand(project.application.name, known.folders?.home)
       }`,
     );
@@ -42,7 +42,7 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
     const path = await root.realPath(local.path);
     if (path === undefined) {
       throw new Error(
-        `a workload can change where ${local.path} leads; replace the symbolic link in that path by a folder`,
+        `a workload could redirect ${local.path}; replace the symbolic link in that path with a directory`,
       );
     }
     const around = found.find((each) => isWithin(path, each.path) || isWithin(local.path, each.path));
@@ -50,7 +50,7 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
     const other = around?.path ?? instructionPaths(project).find((each) => isWithin(each, path));
     if (other !== undefined) {
       throw new Error(
-        `${path} cannot be replaced whole, because it overlaps ${other}; run "hypercore down", take what you need from ` +
+        `${path} cannot be replaced as a whole, because it overlaps ${other}; run "hypercore down", take what you need from ` +
           `"hypercore volume export ${mount.source}", remove that volume, and repeat this command`,
       );
     }

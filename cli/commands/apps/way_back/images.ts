@@ -40,13 +40,13 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
     obstacles.push({
       service: application.name,
       reason: message,
-      advice: 'make "docker compose config" work',
+      advice: 'fix the error that "docker compose config" reports',
     });
   });
   if (images.length === 0) {
     obstacles.push({
       service: application.name,
-      reason: "the cluster does not know what it ran",
+      reason: "the cluster does not know which images it ran",
       advice: 'first run "hypercore up"',
     });
   }
@@ -56,7 +56,7 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
     const name = names?.get(service);
     if (declared === undefined || name === undefined) continue;
     if (canonical(declared) !== canonical(imageRef)) {
-      const reason = `it ran ${imageRef}, and the Compose files name ${declared}`;
+      const reason = `it ran ${imageRef}, but the Compose files specify ${declared}`;
       obstacles.push({ service, reason, advice: "write the image that ran into the Compose file" });
     } else if (!digests.has(name)) {
       digests.set(name, digest);
@@ -82,12 +82,12 @@ async function confirm(
   leaving: Leaving,
 ): Promise<void> {
   const lines = obstacles.map(({ service, reason }) =>
-    `! Docker may open the data of ${service} with another version: ${reason}`
+    `! Docker may open the data of ${service} with a different image version: ${reason}`
   );
   await insist(formatLines(lines), {
     ...leaving,
-    reason: "--yes changes no version",
-    advice: `${obstacles[0].advice}, or answer at a terminal`,
+    reason: "--yes does not confirm a change of image version",
+    advice: `${obstacles[0].advice}, or confirm in a terminal`,
   });
 }
 
@@ -101,7 +101,7 @@ export async function returnImages(
     for await (const { data } of api.client(ImageService).save(request, { signal, timeoutMs: 0 })) yield data;
   }
   for (const image of images) {
-    await io.err(formatLines([`giving Docker the version of ${image.name} that ran in the cluster`]));
+    await io.err(formatLines([`loading into Docker the version of ${image.name} that ran in the cluster`]));
     if ("id" in image) await engine.change(["tag", image.id, image.name]);
     else await engine.load(archiveOf(image));
   }
@@ -117,7 +117,7 @@ async function planImage(
   if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;
   const variant = await variantOf(image, api);
   if (variant instanceof ConnectError) {
-    return { reason: variant.rawMessage, advice: "first deploy a version that this node can get" };
+    return { reason: variant.rawMessage, advice: "first deploy a version that this node can pull" };
   }
   const { ids } = variant;
   if (present !== undefined && ids.includes(present.Id)) return undefined;
@@ -127,7 +127,9 @@ async function planImage(
   );
   if (sharer !== undefined) {
     return {
-      reason: `${name} is another image in Docker, and stays so for its container ${nameOf(sharer)}`,
+      reason: `${name} is a different image in Docker, which Docker's container ${
+        nameOf(sharer)
+      } still needs`,
       advice: "first update both projects to one version, or deploy this one with another tag",
     };
   }

@@ -46,7 +46,7 @@ import { awaitFreePorts } from "./ports.ts";
 import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selection.ts";
 
 const GOES_ON =
-  "it is too late to undo this: the way back continues in the background, and starts the project in Docker\n";
+  "it is too late to undo this: the migration back to Docker continues in the background, and starts the project in Docker\n";
 
 /** What all projects of a run share. */
 interface Run extends Pick<Deployment, "options" | "api" | "io"> {
@@ -73,10 +73,10 @@ export async function toDocker(
   const { name } = project.application;
   if (given.some((each) => each !== name) || options.id !== undefined) {
     throw new UsageError(
-      `--to-docker: it returns the whole project of this folder, "${name}"; name other projects with --with`,
+      `--to-docker: it migrates the whole project in this directory, "${name}"; name other projects with --with`,
     );
   }
-  const action = `Cannot return "${name}" to Docker`;
+  const action = `Cannot migrate "${name}" back to Docker`;
   if (!isRootOnNode({ options, io: terminal })) {
     throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
   }
@@ -171,13 +171,13 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   } catch (cause) {
     await io.err(GOES_ON);
     throw new Error(
-      `${reasonOf(cause)}; remove the cause, and if the project does not start then, repeat this command`,
+      `${reasonOf(cause)}; fix the cause, and if the project does not start then, repeat this command`,
       { cause },
     );
   }
   for (const [at, writing] of projects.entries()) await report(departures[at], writing);
   if (departures.some(({ released }) => released.length > 0)) {
-    await io.err('first run "cd ." in each other shell that is in its folders\n');
+    await io.err('first run "cd ." in each other shell that is in a directory of the project\n');
   }
   await journal.end("succeeded");
 }
@@ -316,5 +316,5 @@ async function report({ destinations, released, recreates }: Departure, writing:
     changesDirectory: released.length > 0 || together.length > 1,
     recreates,
   });
-  await io.out(formatLines([`${application} has left the cluster; start it with "${command}"`]));
+  await io.out(formatLines([`${application} was migrated back to Docker; start it with "${command}"`]));
 }

@@ -42,7 +42,7 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
     const plan = await planProject({ ...each, together }, taken).catch((cause) => {
       if (each === selected[0] || cause.constructor !== Error) throw cause;
       throw new Error(
-        `${each.project.application.name}, which --with names, cannot follow: ${cause.message}`,
+        `${each.project.application.name}, which --with names, cannot be migrated back: ${cause.message}`,
         { cause },
       );
     });
@@ -130,7 +130,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   const home = known.folders?.home ?? known.home;
   if (home !== undefined && home.nodeId !== nodeId) {
     throw new Error(
-      `its home is ${home.node}; run this command there, or first ${
+      `its home node is ${home.node}; run this command there, or first ${
         checkoutCommand(application.name, known.folders?.home)
       }`,
     );
@@ -180,7 +180,7 @@ function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
     ?.shared;
   if (waiting !== undefined) {
     throw new Error(
-      `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} has returned; add "--with ${waiting.application}", ` +
+      `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} is migrated back; add "--with ${waiting.application}", ` +
         `or first run "hypercore stop ${project.application.name}", and this command for ${waiting.application}`,
     );
   }
@@ -201,7 +201,7 @@ async function requireWholeProject(
     throw new Error("the cluster has neither that application nor its volumes");
   }
   if (state?.status === "rolling out" || known.folders?.origins.some(({ isIncomplete }) => isIncomplete)) {
-    throw new Error("a deployment of it has not finished; wait for that, or repeat it");
+    throw new Error("a deployment of it has not finished; wait for that deployment, or repeat it");
   }
   for (const { name, volumes: used } of state?.services ?? []) {
     const left = Object.keys(used).find((each) => !each.includes("/") && !mounted.includes(each));
@@ -209,7 +209,7 @@ async function requireWholeProject(
       continue;
     }
     throw new Error(
-      `its service ${name} has data in ${left}, which these Compose files do not mount; give the -f and --profile of its deployment`,
+      `its service ${name} has data in ${left}, which these Compose files do not mount; pass the same -f and --profile as when you deployed it`,
     );
   }
 }
@@ -258,8 +258,8 @@ async function confirmCuts(leaving: Leaving): Promise<void> {
   const flags = new Set(cuts.map(({ application }) => `--with ${application}`));
   await insist(formatLines([...new Set(lines)]), {
     ...leaving,
-    reason: "--yes disconnects no other application",
-    advice: `add ${[...flags].join(" ")} to migrate them together, or answer at a terminal`,
+    reason: "--yes does not confirm disconnecting another application",
+    advice: `add ${[...flags].join(" ")} to migrate them together, or confirm in a terminal`,
   });
 }
 
@@ -301,18 +301,18 @@ function planLines(
   return [
     ...together.length > 1 ? [`= migrates ${name} with the Compose files in ${project.folder}`] : [],
     ...covered.map(({ path }) =>
-      `= makes ${path} a plain folder with the same files, and removes its volume`
+      `= makes ${path} a plain directory with the same files, and removes its volume`
     ),
     ...filled.map(({ path, volume }) =>
-      `! replaces ${path} by the files of ${volume}, and sets it aside with your edits`
+      `! replaces ${path} with the files of the volume ${volume}; the current directory is set aside, with any edits that you made there`
     ),
     ...volumes.filter((each) => each.node !== node && isUsed(each.name)).map((each) =>
-      `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
+      `! copies ${each.name} from ${each.node} while the application is down; to shorten the downtime, first move its service here with "hypercore move"`
     ),
     ...DockerEngine.find(io) === undefined
       ? []
       : orphans.map((service) =>
-        `! Docker will not run ${name}/${service.name}, because these Compose files lack that service`
+        `! Docker will not run ${name}/${service.name}, because these Compose files do not define that service`
       ),
   ];
 }

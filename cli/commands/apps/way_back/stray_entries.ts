@@ -8,7 +8,7 @@ export function strayEntries(
 ): string[] {
   const roles = members.flatMap(({ id, status, entry }) => id === nodeId || status === "left" ? [] : entry);
   return Array.from(new Set(roles.map(({ subject }) => subject)), (subject) => {
-    const entry = isIP(subject) ? `the floating address ${subject}` : "the entry command";
-    return `! Docker serves only on ${node}, but ${entry} can lead to other nodes; first send your visitors to the address of ${node}`;
+    const entry = isIP(subject) ? `the floating address ${subject}` : "the --entry-command";
+    return `! Docker serves only on ${node}, but ${entry} can send visitors to other nodes; first send your visitors to the address of ${node}`;
   });
 }

@@ -9,6 +9,6 @@ Deno.test("the way back asks about each entry that another node can take", () =>
   assert.deepEqual(strayEntries([member("1"), member("2", "left")], own), []);
   const [address, command, ...rest] = strayEntries([member("1"), member("2"), member("3")], own);
   assert.match(address, /^! .*floating address 10.0.0.100 .* address of n1$/);
-  assert.match(command, /^! .*entry command/);
+  assert.match(command, /^! .*--entry-command/);
   assert.deepEqual(rest, []);
 });

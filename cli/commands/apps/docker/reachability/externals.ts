@@ -67,7 +67,7 @@ function addressProblem({ Name, IPAM }: DockerNetwork, services: readonly Servic
   for (const { place, text } of services.flatMap(settingsOf)) {
     const named = addresses.find(({ address }) => namesAddress(text, address));
     if (named === undefined) continue;
-    return `the external network ${Name} will have other addresses, but ${place} relies on ${named.address}; ${named.instead}`;
+    return `the external network ${Name} will get different IP addresses, but ${place} relies on ${named.address}; ${named.instead}`;
   }
 }
 
@@ -76,7 +76,7 @@ function volumeProblem({ Name, Driver, Options }: DockerVolume): string | undefi
   if (Driver !== "local" || Object.values(Options ?? {}).every((value) => value === "")) return undefined;
   const { type, o: options = "", device } = Options!;
   if (/\br?bind\b/.test(options)) {
-    return `the external volume ${Name} is a bind mount of ${device}; give the services that path instead of the volume`;
+    return `the external volume ${Name} is a bind mount of ${device}; mount that path in the services instead of the volume`;
   }
   if (type === "tmpfs") {
     return `the external volume ${Name} is a tmpfs, and would be on the disk; give the services a tmpfs instead of the volume`;

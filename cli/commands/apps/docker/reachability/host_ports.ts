@@ -138,7 +138,7 @@ export function hostLossLines({ disallowed, blocks, unused, unclear, vanishing }
       "  To keep the connection, first change that address to this machine's address in the LAN.",
     ]),
     ...unclear.map(({ service, host, place }) =>
-      `! ${service} may need one of the following ports, because ${place} names this machine as ${host}`
+      `! ${service} may need one of the following ports, because ${place} refers to this machine as ${host}`
     ),
     ...unused.length === 0 ? [] : [
       `The services will no longer reach these ports of this machine: ${listed.join(", ")}.`,

@@ -90,7 +90,7 @@ export function visitorLines({ closed, opened }: VisitorChanges): string[] {
   return [
     ...sentences(closedPorts, "will be closed"),
     ...adviceFor(closed).flatMap(({ where, rest, commands }) => [
-      `  Workloads are subject to ${where}, which does not stop Docker's visitors.`,
+      `  Workloads are subject to ${where}, which Docker's published ports bypass.`,
       `  To keep them open, first run this as root${rest && `, and ${rest}`}:`,
       ...commands.map((command) => `    ${command}`),
     ]),
