@@ -52,6 +52,16 @@ Deno.test("links lead to existing headings, and pictures exist", () => {
   assert.deepEqual(wrong, []);
 });
 
+Deno.test("each guide links a term of the glossary where it first uses the term", () => {
+  const terms = readDocument("docs/glossary.md").toLowerCase().match(/(?<=^### ).*/gm)!;
+  const unlinked = ["docs/tutorial.md", ...documentsIn("docs/guides/")].flatMap((page) =>
+    terms.filter((term) => isFirstUseUnlinked(term, readDocument(page))).map((term) => `${page}: ${term}`)
+  );
+  assert.deepEqual(unlinked, []);
+  assert(isFirstUseUnlinked("node", "Two nodes. A [node](../glossary.md#node)."));
+  assert(!isFirstUseUnlinked("node", "# Nodes\n`node list` lists the [nodes](../glossary.md#node)."));
+});
+
 Deno.test("docs/development/claims.md quotes the README, and names existing tests", () => {
   const readme = readDocument("README.md").replaceAll("\n", " ");
   const [table] = /^(\|.*\n)+/m.exec(readDocument("docs/development/claims.md"))!;
@@ -88,6 +98,16 @@ async function usageErrors(line: string): Promise<string[]> {
   } catch (error) {
     return [`${line}: ${(error as Error).message}`];
   }
+}
+
+/**
+ * Returns whether a Markdown text uses a lower-case term of the glossary before it links to that term.
+ * Code, headings, quoted output and the texts of other links do not count as uses.
+ */
+function isFirstUseUnlinked(term: string, text: string): boolean {
+  const [beforeLink] = text.split(`glossary.md#${term.replaceAll(" ", "-")})`);
+  const prose = beforeLink.replace(/^ *```[^]*?^ *```$|^#.*|\[[^\]]*\]\([^)]*|`[^`]*`|"[^"\n]*"/gm, "-");
+  return new RegExp(`\\b${term}(s|ed)?\\b`, "i").test(prose);
 }
 
 /** Returns the anchors that GitHub gives to the headings of a page. */
