@@ -101,7 +101,7 @@ class Site extends Scene {
     const { holder } = this.volumes[1].register;
     const away = holder === "n1"
       ? "n1 is unreachable"
-      : `its files are on ${holder}, and return after n1 is back`;
+      : `its files are on ${holder}, and come back after n1 is back`;
     const folder = { path: "/srv/wiki", original: "/srv/.hypercore-originals/wiki" };
     const folders = [{ folder, absence: this.#isLive("n1") ? "" : away }];
     return create(AppHomeSchema, { node: "n1", nodeId: "n1", folders });
@@ -161,7 +161,7 @@ Deno.test("check reports a dead node as one problem after the failover", async (
     "Critical: Node n1 is down.",
     "  Volume shop_data has 1 of 2 copies in sync, n1 is missing.",
     "  Volume wiki_data has 1 of 2 copies in sync, n1 is missing.",
-    "  Application wiki: /srv/wiki on n1 is unavailable: its files are on n2, and return after n1 is back.",
+    "  Application wiki: /srv/wiki on n1 is unavailable: its files are on n2, and come back after n1 is back.",
     "  Forecast: Application shop: if n2 dies, db, web would stay down (restoring a backup loses at most 15m of writes): only 1 of 3 nodes would be left, and a failover needs a majority.",
     "  Forecast: Application wiki: if n2 dies, db, web would stay down (restoring a backup loses at most 15m of writes): only 1 of 3 nodes would be left, and a failover needs a majority.",
     '  Fix: Start or reconnect n1. If n1 is gone for good, run "hypercore node lost n1", which discards all data that no other node or backup has.',

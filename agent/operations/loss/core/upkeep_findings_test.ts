@@ -58,7 +58,7 @@ Deno.test("what a revocation has suspended is named, the rarest kinds first", ()
     item("schedule/0a1b", 'report: box:1 at "@daily"'),
     { ...item("secret/db"), node: "n2", suspended: false },
   ]);
-  assert.match(text, /no effect: schedule\/0a1b \(report\), api-token\/t0, .* and 1 more$/);
+  assert.match(text, /until you confirm them: schedule\/0a1b \(report\), api-token\/t0, .* and 1 more$/);
   assert.match(remedy, /"hypercore node confirm n1"/);
   assert.deepEqual(others, []);
 });
