@@ -28,6 +28,8 @@ import { serviceWithOtherVersion } from "./versions.ts";
 /** Docker's error shows this name. */
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
+/** Ends the name of a placeholder until the container that it stands for has stopped. */
+const SPARE_SUFFIX = "-placeholder";
 /** Image of the placeholders. That of a container may be gone: in the containerd image store, each build deletes it. */
 const IMAGE = "hypercore-placeholder";
 
@@ -94,10 +96,11 @@ export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promi
 }
 
 /**
- * Blocks the stopped containers of a move that is noted in the journal, so that none starts during its rollout. Its networks stay, because
- * an undo starts the containers in them. Throws `CommandError`.
+ * Creates the placeholders of a migration that is noted in the journal, while its containers still run. Each `docker create` syncs
+ * Docker's whole file system, so during the downtime it would wait for the writes of all other programs. A placeholder whose name is
+ * still in use gets a temporary name. Throws `CommandError`.
  */
-export async function blockDuringMove(
+export async function prepareBlock(
   application: string,
   { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
 ): Promise<void> {
@@ -106,8 +109,26 @@ export async function blockDuringMove(
   const barrier = journal.changes.covers.find((each) => each.application === application)!;
   barrier.isRaised = true;
   await journal.save();
+  const all = await engine.containers();
+  const names = barrier.containers.flatMap((name) => {
+    const container = all.find((each) => nameOf(each) === name);
+    return container === undefined ? [name] : [name + SPARE_SUFFIX, successorName(container, name)];
+  });
+  // After the rollout, raiseBarriers creates the missing ones, and reports what fails.
+  await createPlaceholders(names, { application, engine }).catch(() => {});
+}
+
+/**
+ * Blocks the stopped containers of a migration after {@linkcode prepareBlock}, so that none starts during its rollout. Its networks stay,
+ * because an undo starts the containers in them.
+ */
+export async function blockDuringMove(
+  application: string,
+  { engine, journal }: { engine: DockerEngine; journal: Journal },
+): Promise<void> {
+  const barrier = journal.changes.covers.find((each) => each.application === application)!;
   // After the rollout, raiseBarriers repeats this, and reports what fails.
-  await blockContainers(barrier.containers, { application, engine }).catch(() => {});
+  if (barrier.isRaised) await blockContainers(barrier.containers, { application, engine }).catch(() => {});
 }
 
 /** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
@@ -126,10 +147,27 @@ async function blockContainers(
     if (!isBlocked(container)) await engine.change(["network", "connect", NETWORK, container.Id]);
     if (nameOf(container) === name) await engine.change(["rename", container.Id, name + SUFFIX]);
   }
+  const successors = own.map(({ name, container }) => successorName(container, name));
+  const missing = new Set([...names, ...successors]).difference(new Set(placeholders.map(nameOf)));
+  for (const name of names) {
+    const spare = placeholders.find((each) => nameOf(each) === name + SPARE_SUFFIX);
+    if (spare !== undefined && missing.delete(name)) await engine.change(["rename", spare.Id, name]);
+  }
+  await createPlaceholders([...missing], { application, engine });
+}
+
+/** Returns the name under which Compose creates the successor of a container that it knows as `name`. */
+function successorName({ Id }: DockerContainer, name: string): string {
+  return `${Id.slice(0, 12)}_${name}`;
+}
+
+async function createPlaceholders(
+  names: readonly string[],
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<void> {
+  if (names.length === 0) return;
   if ((await engine.inspect("image", [IMAGE])).length === 0) await engine.createEmptyImage(IMAGE);
-  // Compose creates the successor of a container under such a name.
-  const successors = own.map(({ name, container }) => `${container.Id.slice(0, 12)}_${name}`);
-  for (const name of new Set([...names, ...successors]).difference(new Set(placeholders.map(nameOf)))) {
+  for (const name of names) {
     await engine.change([
       "create",
       `--name=${name}`,

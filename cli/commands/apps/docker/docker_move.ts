@@ -8,7 +8,7 @@ import { pathsOf } from "../mounts/covering.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import type { Attempt, Planned } from "../planned.ts";
-import { barrierOf, blockDuringMove } from "./barrier.ts";
+import { barrierOf, blockDuringMove, prepareBlock } from "./barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "./containers.ts";
 import type { DockerContainer } from "./engine.ts";
@@ -74,6 +74,10 @@ export async function stopDocker(
   for (const moving of all) {
     checked.push({ moving, containers: await unchangedContainers(moving).catch(failure(moving)) });
   }
+  for (const moving of all) {
+    const { move: { application, engine }, journal, io } = moving;
+    await prepareBlock(application.name, { engine, journal, io }).catch(failure(moving));
+  }
   const proxies = all.flatMap(({ move }) => move.proxies);
   afterDowntime.use(await holdRoots([...checked, ...proxies].flatMap(({ containers }) => containers)));
   for (const { moving, containers } of checked.reverse()) {
@@ -138,7 +142,7 @@ async function stopContainers(
     await io.err(formatLines([`stopping Docker's project ${project.name}`]));
   }
   await stopProject(containers, { services, engine, journal, signal });
-  await blockDuringMove(name, { engine, journal, io });
+  await blockDuringMove(name, { engine, journal });
   // By name, because Compose may have replaced a container.
   const names = containers.map(nameOf);
   const revived = (await engine.containers()).find((each) =>
