@@ -1,7 +1,7 @@
 import { ConnectError } from "@connectrpc/connect";
 import { type VolumeOperation, VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../runtime/lib/async.ts";
-import { type OperationKind, operationText } from "../../runtime/lib/progress_text.ts";
+import { type OperationKind, operationText } from "../../runtime/lib/wording/progress_text.ts";
 import type { Io } from "../io.ts";
 import { formatLines } from "../output/mod.ts";
 import type { Api } from "./mod.ts";

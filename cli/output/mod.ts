@@ -6,7 +6,7 @@
 
 import type { Io } from "../io.ts";
 
-export { formatBytes } from "../../runtime/lib/progress_text.ts";
+export { formatBytes } from "../../runtime/lib/wording/progress_text.ts";
 
 const GAP = "  ";
 /** Maximum length of a line of {@linkcode formatLines}. */

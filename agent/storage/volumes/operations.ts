@@ -1,5 +1,5 @@
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
-import type { OperationKind, OperationState } from "../../../runtime/lib/progress_text.ts";
+import type { OperationKind, OperationState } from "../../../runtime/lib/wording/progress_text.ts";
 
 /** Time over which a rate is averaged, and the minimum interval between its samples, milliseconds. */
 const [WINDOW_MS, SAMPLE_MS] = [30_000, 1_000];

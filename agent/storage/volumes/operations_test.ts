@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { operationText } from "../../../runtime/lib/progress_text.ts";
+import { operationText } from "../../../runtime/lib/wording/progress_text.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { VolumeOperations } from "./operations.ts";
 

@@ -1,6 +1,6 @@
 import type { Inventory, InventoryVolume } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { formatBytes } from "../../../runtime/lib/progress_text.ts";
+import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import type { PurgePlan } from "./plan.ts";
 
 /** A line of the list that `remove --purge` shows before it asks. Unknown values are empty. */

@@ -22,7 +22,7 @@ import {
   terminalWidth,
 } from "../../output/mod.ts";
 import { BACKING_UP, operationLines, showProgress } from "../../client/operations.ts";
-import { remainingSeconds } from "../../../runtime/lib/progress_text.ts";
+import { remainingSeconds } from "../../../runtime/lib/wording/progress_text.ts";
 import {
   likeGroups,
   mergeSentences,

@@ -3,7 +3,7 @@ import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { dataOf } from "./copies.ts";
-import { operationText } from "../../../../runtime/lib/progress_text.ts";
+import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
 
 /** Interval at which backups and the progress of copies are fetched from all nodes, milliseconds. */
 const REFRESH_MS = 15_000;

@@ -5,7 +5,7 @@ import { formatBytes, formatDuration } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
-import { operationText } from "../../../../runtime/lib/progress_text.ts";
+import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
 
 /** Interval at which the list is refreshed to show new backups and the progress of operations, in milliseconds. */
 const REFRESH_MS = 15_000;
