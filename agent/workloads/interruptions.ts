@@ -4,7 +4,7 @@ import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
-import { type ReasonCode, STATE_REASONS } from "../cluster/state/core/state_reasons.ts";
+import { type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeState, HELD_LABELS, movingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";

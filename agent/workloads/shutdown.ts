@@ -1,7 +1,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { STATE_REASONS } from "../cluster/state/core/state_reasons.ts";
+import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels } from "./labels.ts";

@@ -8,7 +8,7 @@ import type { ContainerInfo } from "../../runtime/engine.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
-import type { ReasonCode } from "../cluster/state/core/state_reasons.ts";
+import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { Belief, Phase } from "./reconcile.ts";
 import type { Routable } from "./routes.ts";

@@ -6,7 +6,7 @@ import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { lastComplete } from "../../scheduling/apps/core/partial_revision.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { usesHttp } from "../../spec/routing.ts";
-import { hasReason } from "../../cluster/state/core/state_reasons.ts";
+import { hasReason } from "../../spec/state_reasons.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
 import type { LastRun } from "./history_store.ts";
 

@@ -40,7 +40,7 @@ import { parseBackup } from "../../spec/backup_plan.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { choiceProblem } from "../../spec/mount_sources.ts";
+import { choiceProblem } from "../../spec/home/mount_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";

@@ -18,7 +18,7 @@ import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
-import { nestedAnonymousTargets } from "../../spec/mount_sources.ts";
+import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";

@@ -18,7 +18,7 @@ import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
-import { mountName } from "../../spec/mount_sources.ts";
+import { mountName } from "../../spec/home/mount_sources.ts";
 import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";

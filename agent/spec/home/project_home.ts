@@ -7,7 +7,7 @@ import type { ProjectHome } from "../../../proto/gen/hypercore/v1/project_pb.ts"
 import { isWithin } from "../../../runtime/volumes/names.ts";
 import { checkoutCommand } from "../advice.ts";
 import { overlaps } from "../folders.ts";
-import { mountName, mountsOf } from "../mount_sources.ts";
+import { mountName, mountsOf } from "./mount_sources.ts";
 import { belongsToNode } from "../system_paths.ts";
 
 /** A deployment or a job, as far as it decides whether that comes from the home. */

@@ -1,6 +1,6 @@
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SourceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { sourceKey } from "../mount_sources.ts";
+import { sourceKey } from "./mount_sources.ts";
 
 /** Applies the changes of its service to a request. Returns the same object if it has none of their mounts. */
 export function withSources(request: VmSpawnRequest, changes: readonly SourceChange[]): VmSpawnRequest {

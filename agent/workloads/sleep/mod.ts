@@ -19,7 +19,7 @@ import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
 import { checkSharing } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
-import { STATE_REASONS } from "../../cluster/state/core/state_reasons.ts";
+import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
 import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
 

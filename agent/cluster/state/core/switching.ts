@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { BACKOFF_FIRST_MS } from "../../../spec/restart_policy.ts";
-import { hasReason } from "./state_reasons.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { type Instance, type InstanceIndex, isRoutable } from "./instances.ts";
 import { MAX_SWITCH_MS } from "./limits.ts";
 import type { Serving } from "./service_plan.ts";

@@ -1,5 +1,5 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { hasReason } from "./state_reasons.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 
 /** A workload event, derived from two successive states of the workload's node. `hypercore.v1.WorkloadEvent` lists the types. */
 export interface WorkloadChange {

@@ -1,5 +1,5 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { hasReason } from "../../../cluster/state/core/state_reasons.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { type Absence, type ObservedReplica, withoutSecrets } from "./observation.ts";
 
 /** Something that is wrong with a replica now, or has gone wrong since it was last observed. */

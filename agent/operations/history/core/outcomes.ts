@@ -1,7 +1,7 @@
 import { type StoredIncident, Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
-import { hasReason } from "../../../cluster/state/core/state_reasons.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import {
   isAboutNode,
   type ObservedReplica,

@@ -2,7 +2,7 @@ import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
-import { hasReason } from "../../../cluster/state/core/state_reasons.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { endOf } from "./readiness.ts";
 
 /** Statuses of a service that does not run as it should, the worst first. */

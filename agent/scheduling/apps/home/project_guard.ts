@@ -9,7 +9,7 @@ import {
 import { isWithin } from "../../../../runtime/volumes/names.ts";
 import { isRoot, type Principal } from "../../../rpc/principal.ts";
 import { namedNode } from "../../../spec/folders.ts";
-import { mountName } from "../../../spec/mount_sources.ts";
+import { mountName } from "../../../spec/home/mount_sources.ts";
 import {
   homeProblem,
   type HomeRequest,

@@ -11,7 +11,7 @@ import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.t
 import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
 import { overlaps } from "../../../spec/folders.ts";
-import { mountName } from "../../../spec/mount_sources.ts";
+import { mountName } from "../../../spec/home/mount_sources.ts";
 import { controlsProject, limitsTokens, realPathOf } from "../../../spec/home/project_home.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import { refusal } from "../check_application.ts";

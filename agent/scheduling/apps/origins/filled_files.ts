@@ -9,7 +9,7 @@ import { notFound } from "../../../storage/volumes/volume_service.ts";
 import type { WorkloadManager } from "../../../workloads/manager.ts";
 import { CALL_WAIT_MS } from "../../placement/offers.ts";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { flagsFor, mountName } from "../../../spec/mount_sources.ts";
+import { flagsFor, mountName } from "../../../spec/home/mount_sources.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { refusal } from "../check_application.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";

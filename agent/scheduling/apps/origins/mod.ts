@@ -6,7 +6,7 @@
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
-import { guardsOf } from "../../../spec/mount_sources.ts";
+import { guardsOf } from "../../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { requireCompleteVolumes } from "../app_folders.ts";
 import type { AppStore } from "../app_store.ts";

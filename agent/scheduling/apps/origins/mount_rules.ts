@@ -22,7 +22,7 @@ import {
   type SourceChange,
   sourceChanges,
   withKeptSources,
-} from "../../../spec/mount_sources.ts";
+} from "../../../spec/home/mount_sources.ts";
 import { refusal } from "../check_application.ts";
 import { realPathOf } from "../../../spec/home/project_home.ts";
 

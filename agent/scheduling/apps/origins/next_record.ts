@@ -10,7 +10,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isVolumeName } from "../../../../runtime/volumes/names.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
-import { entryFor, isFilledVolume, isFolderVolume, mountName } from "../../../spec/mount_sources.ts";
+import { entryFor, isFilledVolume, isFolderVolume, mountName } from "../../../spec/home/mount_sources.ts";
 import { refusal } from "../check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "./present_data.ts";

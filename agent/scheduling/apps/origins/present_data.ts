@@ -3,7 +3,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type GuardedMount, GuardedMountSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isFilledVolume, mountName, mountsOf, sourceKey } from "../../../spec/mount_sources.ts";
+import { isFilledVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
 
 /** Returns the guards once these services run. Of several services with one name, the last counts. */
 export function guardsWith(

@@ -2,7 +2,7 @@
 
 import { basename, relative } from "node:path";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { entryFor } from "../../../../agent/spec/mount_sources.ts";
+import { entryFor } from "../../../../agent/spec/home/mount_sources.ts";
 import { sentImage } from "../../../../agent/spec/mounted_images.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type ContentFile, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";

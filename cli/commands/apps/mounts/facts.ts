@@ -2,7 +2,7 @@
 
 import { lstatSync } from "node:fs";
 import { commonFolder, hasPlacement, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
-import { entryFor } from "../../../../agent/spec/mount_sources.ts";
+import { entryFor } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";

@@ -2,7 +2,7 @@
 
 import { basename, dirname } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { flagsFor, mountName } from "../../../../agent/spec/mount_sources.ts";
+import { flagsFor, mountName } from "../../../../agent/spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -12,7 +12,7 @@ import {
   type SourceChange,
   sourceKey,
   withKeptSources,
-} from "../../../../agent/spec/mount_sources.ts";
+} from "../../../../agent/spec/home/mount_sources.ts";
 import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { AppFoldersSchema, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type MountSources, MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";

@@ -1,7 +1,7 @@
 /** Keeps the first deployment after a `checkout` from starting a service on an empty or outdated folder, while its files are elsewhere. */
 
 import { existsSync, statSync } from "node:fs";
-import { mountName } from "../../../../agent/spec/mount_sources.ts";
+import { mountName } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { realPath } from "../../../compose/reaches.ts";

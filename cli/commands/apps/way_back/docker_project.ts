@@ -1,7 +1,7 @@
 /** Prepares Docker's containers and volumes for the data. The functions throw an Error with a reason. */
 
 import type { Destination } from "../../../../agent/node/root_access.ts";
-import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
+import { isFolderVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags, composeInput } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";

@@ -8,7 +8,7 @@ import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
-import { isFilledVolume } from "../../../../agent/spec/mount_sources.ts";
+import { isFilledVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 
 type Project = Pick<Leaving, "project" | "known" | "root">;

@@ -1,4 +1,4 @@
-import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /**
  * The reasons of a workload's state that other nodes act on, by their `reason_code`. Each value is the text with which that `reason`

@@ -2,16 +2,16 @@
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { type Mount, MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppFolders, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Mount, MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type GuardedMount,
   GuardedMountSchema,
   type LocalMount,
   type MountChoice,
   type VolumeOrigin,
-} from "../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isOfCoveredFolder, isOfSlot, serviceVolumeName } from "../../runtime/volumes/generated_names.ts";
+} from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { isOfCoveredFolder, isOfSlot, serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
 
 /** Identifies a mount within an application. */
 export interface MountKey {
