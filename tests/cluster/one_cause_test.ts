@@ -98,7 +98,7 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     assert((await cli("volume list")).includes(`\n${name} `));
     assert((await cli("volume list --json")).includes(`"${name}"`));
     assert(shop.nodes.some(({ dataDir }) => existsSync(`${dataDir}/volumes/${name}`)));
-    assert.equal(await cli(`volume remove ${name}`), `${name}\n`);
+    assert.equal(await cli(`volume remove ${name}`), `${name}\nDeleted the volume "${name}".\n`);
     assert((await cli("events --since 1h --until 0s")).includes(name));
   });
 });

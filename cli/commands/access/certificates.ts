@@ -3,6 +3,7 @@ import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatAge, formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
@@ -39,6 +40,7 @@ export async function certificatesRenew(domain: string, options: ClientOptions, 
   await api.client(CertificateService).renew({ name: domain })
     .catch(api.failure(`Cannot renew the certificate of "${domain}"`));
   await io.out(`${domain}\n`);
+  await printDone(`Ordered a new certificate for ${domain}. "hypercore certificates" shows its status.`, io);
   return exitCode.ok;
 }
 

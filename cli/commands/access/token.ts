@@ -3,6 +3,7 @@ import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatTable, formatTime } from "../../output/mod.ts";
 
 /** Runs `hypercore token create NAME`. Creates an API token and prints it. */
@@ -30,6 +31,7 @@ export async function tokenCreate(
     );
   }
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
+  await printDone(`Created the token "${name}". Save it now: it cannot be shown again.`, io, options);
   return exitCode.ok;
 }
 
@@ -80,6 +82,7 @@ export async function tokenRemove(
   const api = connectApi(options, io);
   await api.client(TokenService).remove({ name }).catch(api.failure(`Cannot remove token "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  await printDone(`Removed the token "${name}".`, io, options);
   return exitCode.ok;
 }
 
@@ -89,5 +92,10 @@ export async function replaceApiKey(options: ClientOptions & { json?: true }, io
   const { pin } = await api.client(TokenService).replaceKey({})
     .catch(api.failure("Cannot replace the key of the API's certificates"));
   await io.out(options.json ? `${JSON.stringify({ pin })}\n` : `${pin}\n`);
+  await printDone(
+    "Replaced the key of the API's certificates. Clients that use --api-pin need the new pin.",
+    io,
+    options,
+  );
   return exitCode.ok;
 }

@@ -9,6 +9,7 @@ import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { resolveApplication } from "../project.ts";
 
@@ -33,6 +34,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
     formatLines(folders.map((path) => `note: ${path} is a bind mount from a node, and is not backed up`)),
   );
   await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
+  await printDone(`Backed up "${application}".`, io, options);
   return exitCode.ok;
 }
 
@@ -194,6 +196,13 @@ export async function acknowledge(given: string | undefined, options: Options, i
     io,
   });
   await io.out(options.json ? `${JSON.stringify({ application, volumes })}\n` : formatLines(volumes));
+  await printDone(
+    volumes.length > 0
+      ? `Dismissed the notice about the restore of "${application}".`
+      : `"${application}" has no restore to acknowledge.`,
+    io,
+    options,
+  );
   return exitCode.ok;
 }
 

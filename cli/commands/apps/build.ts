@@ -10,6 +10,7 @@ import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { NotePrinter } from "./notes.ts";
 import { build } from "./prepare.ts";
 import { readProject, selectServices } from "./read_project.ts";
+import { printDone } from "../../output/done.ts";
 
 /** What a build can reach outside its project. The rest needs consent only once a service runs. */
 const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];
@@ -48,6 +49,8 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   const complete = builds.map((each) => withFlags(each, flags));
   const isQuiet = flags.quiet ?? io.isQuiet;
   await build(complete, { api, action, application, interrupt, notes, options, io: { ...io, isQuiet } });
+  const built = builds.map(({ image }) => image).join(", ");
+  await printDone(`Built ${built}. The next "hypercore up" deploys the result.`, { ...io, isQuiet });
   return exitCode.ok;
 }
 

@@ -6,6 +6,7 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { MOVING, showProgress } from "../../client/operations.ts";
 import { WorkloadNames } from "../../client/names.ts";
 import { resolveName } from "../project.ts";
+import { printDone } from "../../output/done.ts";
 
 type Options = ClientOptions & { json?: true };
 /** `minUptime` is in milliseconds. */
@@ -24,6 +25,13 @@ export async function cordon(
   await api.client(ClusterAdminService).cordon(request)
     .catch(api.failure(`Cannot ${request.cordoned ? "cordon" : "uncordon"} "${request.node}"`));
   await io.out(options.json ? `${JSON.stringify(request)}\n` : `${request.node}\n`);
+  await printDone(
+    request.cordoned
+      ? `Node ${request.node} is cordoned: it gets no new workloads, and the existing ones keep running.`
+      : `Node ${request.node} accepts new workloads again.`,
+    io,
+    options,
+  );
   return exitCode.ok;
 }
 
@@ -34,6 +42,7 @@ export function drain(node: string, options: MoveOptions, io: Io): Promise<numbe
     api.client(ClusterAdminService).drain({ node, minUptimeMs: options.minUptime }, { timeoutMs: 0 }),
     {
       action: `Cannot drain "${node}"`,
+      done: `Node ${node} is drained. To let it accept workloads again, run: hypercore node uncordon ${node}`,
       api,
       json: options.json,
     },
@@ -47,12 +56,16 @@ export async function move(given: string, options: MoveOptions & { to?: string }
   const api = connectApi(options, io);
   const request = { id, to: options.to ?? "", minUptimeMs: options.minUptime };
   const stream = api.client(ClusterAdminService).move(request, { timeoutMs: 0 });
-  return follow(stream, { action: `Cannot move "${id}"`, api, json: options.json }, io);
+  return follow(
+    stream,
+    { action: `Cannot move "${id}"`, done: `Moved "${id}".`, api, json: options.json },
+    io,
+  );
 }
 
 async function follow(
   stream: AsyncIterable<MoveEvent>,
-  context: { action: string; api: Api; json?: true },
+  context: { action: string; done: string; api: Api; json?: true },
   io: Io,
 ): Promise<number> {
   const { action, api } = context;
@@ -73,5 +86,6 @@ async function follow(
   }
   const reasons = Array.from(failed, ([detail, names]) => `${names.join(", ")}: ${detail}`);
   if (reasons.length > 0) throw new CommandError(`${action}: ${reasons.join("; ")}`);
+  await printDone(context.done, io, context);
   return exitCode.ok;
 }

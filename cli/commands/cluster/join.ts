@@ -7,6 +7,7 @@ import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatTable, formatTime } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
@@ -52,6 +53,7 @@ export async function forceLeave(node: string, options: Options & { prune?: true
   const request = { node, prune: options.prune === true };
   await api.client(ClusterAdminService).forceLeave(request).catch(api.failure(`Cannot make "${node}" leave`));
   await io.out(options.json ? `${JSON.stringify({ node })}\n` : `${node}\n`);
+  await printDone(`Marked the node ${node} as having left the cluster.`, io, options);
   return exitCode.ok;
 }
 
@@ -69,6 +71,7 @@ export async function createJoinToken(
   // Shells take brackets for a pattern.
   const word = join.includes("[") ? `'${join}'` : join;
   await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${word}\n`);
+  await printDone("Created a join token. Run the command above as root on the new machine.", io, options);
   return exitCode.ok;
 }
 
@@ -103,5 +106,6 @@ export async function removeJoinToken(id: string, options: Options, io: Io): Pro
   await api.client(ClusterAdminService).removeJoinToken({ id })
     .catch(api.failure(`Cannot remove join token "${id}"`));
   await io.out(options.json ? `${JSON.stringify({ id })}\n` : `${id}\n`);
+  await printDone(`Removed the join token ${id}.`, io, options);
   return exitCode.ok;
 }

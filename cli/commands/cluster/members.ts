@@ -7,6 +7,7 @@ import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { memberJson } from "../../output/json.ts";
 import { formatTable, printable, terminalWidth } from "../../output/mod.ts";
 
@@ -162,6 +163,12 @@ export async function decide(
     .catch(api.failure(`Cannot ${verb} what "${node}" wrote`));
   await io.out(
     options.json ? json(unconfirmed) : unconfirmed.map(({ subject }) => `${printable(subject)}\n`).join(""),
+  );
+  const count = unconfirmed.length === 1 ? "1 change" : `${unconfirmed.length} changes`;
+  await printDone(
+    `${verb === "confirm" ? "Confirmed" : "Discarded"} ${count} that ${node} made.`,
+    io,
+    options,
   );
   return exitCode.ok;
 }

@@ -3,6 +3,7 @@ import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { printDone } from "../../output/done.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
 
 /** Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`: changes this machine's allowlist, and prints it. */
@@ -27,6 +28,7 @@ export async function changeAllowlist(
   ];
   await io.out(formatTable(["ALLOWED", "FOR", "BY"], rows));
   await io.err(formatLines(notes));
+  if (texts.length > 0) await printDone("Updated the allowlist of this node.", io);
   return exitCode.ok;
 }
 

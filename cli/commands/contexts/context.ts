@@ -12,6 +12,7 @@ import {
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_API } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatTable } from "../../output/mod.ts";
 
 /** Runs `hypercore context add NAME`. Replaces an existing context with the same name. */
@@ -26,6 +27,7 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
   const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };
   await write({ current, contexts: { ...contexts, [name]: context } }, io);
   await io.out(`${name}\n`);
+  await printDone(`Saved the context "${name}". To select it, run: hypercore context use ${name}`, io);
   return exitCode.ok;
 }
 
@@ -35,6 +37,7 @@ export async function contextUse(name: string, io: Io): Promise<number> {
   if (name !== LOCAL_CONTEXT) findContext(stored, name);
   await write({ ...stored, current: name }, io);
   await io.out(`${name}\n`);
+  await printDone(`Commands now use the context "${name}".`, io);
   return exitCode.ok;
 }
 
@@ -45,6 +48,7 @@ export async function contextRemove(name: string, io: Io): Promise<number> {
   const { [name]: _removed, ...contexts } = stored.contexts;
   await write({ current: stored.current === name ? undefined : stored.current, contexts }, io);
   await io.out(`${name}\n`);
+  await printDone(`Removed the context "${name}".`, io);
   return exitCode.ok;
 }
 

@@ -2,6 +2,7 @@ import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
+import { printDone } from "../../output/done.ts";
 import { imageJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { parseImageRef } from "../../parse/values.ts";
@@ -76,6 +77,7 @@ async function printImages(images: readonly Image[], { json }: ImageOptions, io:
       ? `${JSON.stringify(images.map(imageJson))}\n`
       : images.map((image) => `${image.name} ${image.digest}\n`).join(""),
   );
+  await printDone(`Uploaded ${images.length === 1 ? "1 image" : `${images.length} images`}.`, io, { json });
   return exitCode.ok;
 }
 
@@ -108,6 +110,7 @@ export async function imageRemove(given: string, options: ImageOptions, io: Io):
     api.failure(`Cannot remove "${imageRef}"`),
   );
   await io.out(options.json ? `${JSON.stringify({ removed: imageRef })}\n` : `${imageRef}\n`);
+  await printDone(`Removed the image ${imageRef}.`, io, options);
   return exitCode.ok;
 }
 

@@ -57,6 +57,9 @@ import { coversObstacle } from "../../../agent/storage/covers/whole_node.ts";
 import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";
+const NEXT_STEP =
+  'Next, run "sudo hypercore up" in the directory of a Compose file. Add --from-docker if Docker runs that project.\n';
+const NEXT_STEP_AFTER_JOIN = `Next, run "sudo hypercore node list" to see the cluster's nodes.\n`;
 
 export interface InstallOptions extends Layout {
   root?: string;
@@ -166,6 +169,7 @@ export async function install(
   }
   await checkAgent(machine, io);
   await io.out(`the agent is ready; its settings are in ${SETTINGS_PATH}\n`);
+  await io.out(join === undefined ? NEXT_STEP : NEXT_STEP_AFTER_JOIN);
   return exitCode.ok;
 }
 
@@ -214,7 +218,9 @@ export async function uninstall(
   await run(steps.slice(split), { options, io, machine });
   if (steps.length === 0 && !hadTraces) await io.out(NO_CHANGE);
   if (!options.dryRun && steps.length > 0) {
-    await io.out(`settings and data remain in ${SETTINGS_PATH} and ${options.dataDir}\n`);
+    await io.out(
+      `Hypercore is uninstalled; its settings and data remain in ${SETTINGS_PATH} and ${options.dataDir}\n`,
+    );
   }
   return exitCode.ok;
 }

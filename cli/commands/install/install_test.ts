@@ -210,7 +210,7 @@ Deno.test("uninstall refuses while a folder is covered, also with --force", asyn
   Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify({ ...place, isTaken: true }));
   await assert.rejects(
     machine.run(uninstall, { force: true as const }),
-    /covered folders: \/srv\/uploads \(blog\); .*--to-docker.*--release-folders/,
+    /managed directories: \/srv\/uploads \(blog\); .*--to-docker.*--release-folders/,
   );
   assert.deepEqual([machine.out, machine.isActive], [[], true]);
   Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify(place));

@@ -25,6 +25,7 @@ export async function kill(
   const targets = await findTargets(names, { verb: "kill", options, io });
   const workloads = targets.api.client(WorkloadService);
   return await perform(isFinal ? targets : await asReplicas(targets), {
+    done: "Sent the signal to",
     onServices: (selection, call) => targets.api.client(AppService).stop({ ...selection, graceMs: 0 }, call),
     async onWorkload(id) {
       // A job never starts again.

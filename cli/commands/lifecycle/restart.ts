@@ -32,6 +32,7 @@ export async function restart(
   }
   const timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
   return await perform(targets, {
+    done: "Restarted",
     onServices: ({ application, services: [service, ...furtherServices] }, call) =>
       api.client(AppService).restart({ application, service, furtherServices, graceMs: options.grace }, call),
     async onWorkload(id) {
@@ -58,6 +59,7 @@ export async function start(given: readonly string[], options: TargetOptions, io
   const targets = await findTargets(given, { verb: "start", options, io });
   const { api } = targets;
   return await perform(targets, {
+    done: "Started",
     onServices: (selection, call) => api.client(AppService).start({ ...selection, reruns: true }, call),
     async onWorkload(id) {
       await api.client(WorkloadService).resume({ id }, { timeoutMs: stopTimeoutMs(options) + MAX_BOOT_MS });

@@ -26,6 +26,7 @@ export async function stop(given: readonly string[], options: TargetOptions, io:
     );
   }
   return await perform(targets, {
+    done: "Stopped",
     onServices: (selection, call) => api.client(AppService).stop({ ...selection, graceMs }, call),
     async onWorkload(id) {
       if (!isReplica(id)) return await removeWorkload(id, targets);
@@ -137,6 +138,7 @@ export async function removeTargets(
   }
   const apps = targets.api.client(AppService);
   const code = await perform(targets, {
+    done: "Removed",
     async *onServices({ application, services }, call) {
       if (options.grace !== undefined) {
         await Array.fromAsync(apps.stop({ application, services, graceMs: options.grace }, call));

@@ -7,6 +7,7 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { followRollout, type Rollout } from "../apps/rollout.ts";
 import { resolveNames } from "../project.ts";
 import { projectPart } from "./project_part.ts";
+import { printDone } from "../../output/done.ts";
 
 /** Maximum number of workloads that are changed at the same time. */
 const MAX_PARALLEL = 16;
@@ -92,7 +93,9 @@ async function deployedParts(
  */
 export async function perform(
   { selections, ids, verb, api, io, options: { json } }: Targets,
-  { onServices, onWorkload }: {
+  { done, onServices, onWorkload }: {
+    /** Begins the sentence about the workloads for which the command succeeded, such as "Restarted". */
+    done: string;
     onServices(selection: Selection, ...call: Parameters<Rollout["call"]>): ReturnType<Rollout["call"]>;
     onWorkload(id: string): Promise<object | void>;
   },
@@ -111,16 +114,20 @@ export async function perform(
     const call: Rollout["call"] = (options) => onServices(selection, options);
     code = await followRollout({ api, application, action, call, json }, io).catch(report) || code;
   }
+  const succeeded: string[] = [];
   const pending = ids.values();
   await Promise.all(Array.from({ length: MAX_PARALLEL }, async () => {
     for (const id of pending) {
       try {
         const fields = await onWorkload(id);
         await io.out(`${json ? JSON.stringify({ id, ...fields }) : id}\n`);
+        succeeded.push(id);
       } catch (error) {
         code = await report(apiError(`Cannot ${verb} "${id}"`, api, error));
       }
     }
   }));
+  const subject = succeeded.length === 1 ? `"${succeeded[0]}"` : `${succeeded.length} workloads`;
+  if (succeeded.length > 0) await printDone(`${done} ${subject}.`, io, { json });
   return code;
 }

@@ -15,6 +15,7 @@ import { readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatLines, formatTime, printable } from "../../output/mod.ts";
 import { findVolume } from "../volumes/paths.ts";
 
@@ -96,6 +97,7 @@ export async function offsiteBackup(options: Options, io: Io): Promise<number> {
     .catch(api.failure("Cannot back up the cluster", interrupt));
   const at = formatTime(atMs);
   await io.out(`${options.json ? JSON.stringify({ at, volumes, images }) : at}\n`);
+  await printDone("Backed up the cluster to the offsite target.", io, options);
   return exitCode.ok;
 }
 
@@ -117,7 +119,7 @@ export async function offsiteRestore(
     .catch(api.failure(`Cannot restore volume "${printable(volume)}"`, interrupt));
   const at = formatTime(atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
-  if (!options.json) await io.err(`as of ${at}, on ${node}\n`);
+  await printDone(`Restored the offsite backup of ${at} as the volume "${name}" on ${node}.`, io, options);
   return exitCode.ok;
 }
 
@@ -138,6 +140,11 @@ export async function offsiteRemove(options: Options, io: Io): Promise<number> {
   const { target } = await api.client(OffsiteService).remove({}, { signal: interrupt.signal })
     .catch(api.failure("Cannot remove the offsite target", interrupt));
   await io.out(`${options.json ? JSON.stringify({ target }) : printable(target, MAX_TEXT_LENGTH)}\n`);
+  await printDone(
+    "Turned off offsite backups. The existing backups stay at the target, and only your copy of the recovery key can read them.",
+    io,
+    options,
+  );
   return exitCode.ok;
 }
 

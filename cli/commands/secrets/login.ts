@@ -4,6 +4,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden, readLine } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatAge, formatTable, formatTime } from "../../output/mod.ts";
 
 /** Maximum size of a password from standard input, bytes. */
@@ -20,6 +21,7 @@ export async function login(registry = "", options: LoginOptions, io: Io): Promi
   const answer = await api.client(SecretService).login({ registry, ...credentials })
     .catch(api.failure(`Cannot log in to registry "${registry || "docker.io"}"`));
   await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
+  await printDone(`Saved the credentials for ${answer.registry} in the cluster.`, io, options);
   return exitCode.ok;
 }
 
@@ -54,6 +56,7 @@ export async function logout(registry = "", options: LoginOptions, io: Io): Prom
   const answer = await api.client(SecretService).logout({ registry })
     .catch(api.failure(`Cannot log out of registry "${registry || "docker.io"}"`));
   await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
+  await printDone(`Removed the credentials for ${answer.registry} from the cluster.`, io, options);
   return exitCode.ok;
 }
 

@@ -6,6 +6,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatAge, formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /** Matches a single line of text that ends with a line feed, as printed by `echo`. */
@@ -34,6 +35,7 @@ export async function secretSet(
   const api = connectApi(options, io);
   await api.client(SecretService).set({ name, value }).catch(api.failure(`Cannot set secret "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  await printDone(`Saved the secret "${name}". Workloads get this value at their next start.`, io, options);
   return exitCode.ok;
 }
 
@@ -71,6 +73,7 @@ export async function secretRemove(
   await api.client(SecretService).remove({ name })
     .catch(api.failure(`Cannot remove secret "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  await printDone(`Removed the secret "${name}".`, io, options);
   return exitCode.ok;
 }
 

@@ -4,6 +4,7 @@ import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 
 export interface IdentityOptions extends ClientOptions {
   json?: true;
@@ -25,7 +26,12 @@ export async function identityShow(options: IdentityOptions & { pem?: true }, io
 
 /** Runs `hypercore identity rotate`. Replaces the node's key. The node's id does not change. */
 export async function identityRotate(options: IdentityOptions, io: Io): Promise<number> {
-  if (!options.offline) return await print(await ask(options, io, "rotate"), options, io);
+  const identity = options.offline ? await rotateFile(options) : await ask(options, io, "rotate");
+  await printDone("Replaced this node's identity key. Its node id stays the same.", io, options);
+  return await print(identity, options, io);
+}
+
+async function rotateFile(options: IdentityOptions): Promise<Shown> {
   const { rotateIdentity } = await import("../../../agent/trust/beacon/identity_file.ts");
   try {
     if (options.identityKey === undefined) await checkDataFormat(options.dataDir);
@@ -33,7 +39,7 @@ export async function identityRotate(options: IdentityOptions, io: Io): Promise<
   } catch (error) {
     throw new CommandError((error as Error).message, exitCode.failed, { cause: error });
   }
-  return await print(await readFile(options), options, io);
+  return await readFile(options);
 }
 
 async function ask(options: IdentityOptions, io: Io, call: "show" | "rotate"): Promise<Shown> {

@@ -3,6 +3,7 @@ import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatTable, formatTime, printable } from "../../output/mod.ts";
 import type { ShownVerdict } from "./proof_file.ts";
 
@@ -99,6 +100,7 @@ export async function proofExport(
     const reason = error instanceof Deno.errors.AlreadyExists ? "it exists already" : error.message;
     throw new CommandError(`Cannot write "${options.output}": ${reason}`, exitCode.failed, { cause: error });
   });
+  await printDone(`Wrote the proofs of "${id}" to ${options.output}.`, io);
   return exitCode.ok;
 }
 

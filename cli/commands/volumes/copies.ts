@@ -5,6 +5,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { findVolume } from "./paths.ts";
 
@@ -29,6 +30,13 @@ export async function volumeSet(
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
   await io.out(options.json ? `${JSON.stringify({ names })}\n` : formatLines(names));
+  await printDone(
+    `Applied the settings to the volume "${name}"${
+      names.length > 1 ? " and the other volumes of its group" : ""
+    }.`,
+    io,
+    options,
+  );
   return exitCode.ok;
 }
 

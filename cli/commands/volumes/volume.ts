@@ -11,6 +11,7 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { writeArchive } from "../../output/archive.ts";
 import {
   formatAge,
@@ -100,6 +101,7 @@ export async function volumeRemove(
       continue;
     }
     await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+    await printDone(`Deleted the ${backups ? "backups of the " : ""}volume "${name}".`, io, options);
     if (note !== undefined) await io.err(formatLines([note]));
   }
   return code;
@@ -130,6 +132,7 @@ export async function volumeAcknowledge(
   await api.client(VolumeService).acknowledge({ name })
     .catch(api.failure(`Cannot acknowledge the restore of volume "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  await printDone(`Dismissed the notice about the restore of the volume "${name}".`, io, options);
   return exitCode.ok;
 }
 
@@ -153,6 +156,7 @@ export async function volumeBackup(
     options.json ? `${JSON.stringify({ volume, at, nodes })}\n` : `${at} on ${nodes.join(", ")}\n`,
   );
   await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
+  await printDone(`Backed up the volume "${volume}".`, io, options);
   return exitCode.ok;
 }
 
@@ -172,7 +176,7 @@ export async function volumeRestore(
   const { volume: name, node } = restored;
   const at = formatTime(restored.atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
-  if (!options.json) await io.err(`as of ${at}, on ${node}\n`);
+  await printDone(`Restored the backup of ${at} as the volume "${name}" on ${node}.`, io, options);
   return exitCode.ok;
 }
 
@@ -212,6 +216,7 @@ export async function volumeImport(
   const { node: wanted } = options;
   const node = await importVolume({ name, node: wanted, archive: io.stdin() }, { api, interrupt });
   await io.out(options.json ? `${JSON.stringify({ name, node })}\n` : `${name}  ${node}\n`);
+  await printDone(`Imported the archive as the volume "${name}" on ${node}.`, io, options);
   return exitCode.ok;
 }
 

@@ -79,7 +79,7 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
   assert.deepEqual(removed.slice(1), ["one  false", "two  false"]);
   const { code, out, err } = await runCli(["volume", "remove", "pg", "three", ...at]);
   assert.deepEqual([code, out], [1, "three\n"]);
-  assert.match(err, /^hypercore: Cannot remove volume "pg".*it is in use\n$/);
+  assert.match(err, /^hypercore: Cannot remove volume "pg".*it is in use\nDeleted the volume "three"\.\n$/);
 });
 
 Deno.test("volumes are backed up and restored, and the new volume is printed", async () => {
@@ -113,7 +113,10 @@ Deno.test("volumes are backed up and restored, and the new volume is printed", a
     "pg2",
     ...at,
   ]);
-  assert.deepEqual([restored.out, restored.err], ["pg2\n", "as of 2026-01-31T12:00:00.000Z, on n1\n"]);
+  assert.deepEqual([restored.out, restored.err], [
+    "pg2\n",
+    'Restored the backup of 2026-01-31T12:00:00.000Z as the volume "pg2" on n1.\n',
+  ]);
   assert.equal((await runCli(["volume", "remove", "pg", "--backups", ...at])).out, "pg\n");
   assert.deepEqual(calls, ["create pg ", `restore pg ${atMs + 1_800_000n} pg2`, "remove pg"]);
   assert.match((await runCli(["volume", "restore", "pg", "--at", "tomorrow", ...at])).err, /is not a time/);

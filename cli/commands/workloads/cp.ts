@@ -8,6 +8,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { extract, type ExtractOptions, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
@@ -52,6 +53,7 @@ export async function cp(source: string, target: string, options: CopyOptions, i
       }
       for (const id of ids) await upload(source, { ...place, id }, copy);
     }
+    if (source !== "-" && target !== "-") await printDone(`Copied ${source} to ${target}.`, io);
     return exitCode.ok;
   } catch (error) {
     if (signal.aborted) return exitCode.interrupted;

@@ -20,7 +20,7 @@ Deno.test("cp writes to the target of a link, and replaces no device", async () 
     assert.deepEqual(await against({ files }, ["cp", "web:/conf", `${dir}/link`]), {
       code: 0,
       out: "",
-      err: "",
+      err: `Copied web:/conf to ${dir}/link.\n`,
     });
     assert.equal(await Deno.readLink(`${dir}/link`), "versions/1");
     assert.equal(await Deno.readTextFile(`${dir}/versions/1`), "new");

@@ -3,6 +3,7 @@ import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
 
 /** Runs `hypercore extend ID`. `ttl` is in seconds. Prints when the workload now expires. */
 export async function extend(
@@ -15,5 +16,6 @@ export async function extend(
   const { expiresAtMs } = await api.client(WorkloadService).extend({ id, ttlSeconds: options.ttl })
     .catch(api.failure(`Cannot extend "${id}"`));
   await io.out(`${new Date(Number(expiresAtMs)).toISOString()}\n`);
+  await printDone(`Extended the lifetime of "${id}" until the time above.`, io);
   return exitCode.ok;
 }

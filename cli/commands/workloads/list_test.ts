@@ -106,7 +106,7 @@ Deno.test("stop continues with the other workloads if one cannot be stopped", as
   };
   const ids = Array.from({ length: 40 }, (_, i) => `w${i + 1}`);
   const { code, out, err } = await against({ cluster }, ["stop", ...ids]);
-  assert.deepEqual([code, err], [1, 'hypercore: Cannot stop "w1": no such id\n']);
+  assert.deepEqual([code, err], [1, 'hypercore: Cannot stop "w1": no such id\nStopped 39 workloads.\n']);
   assert.deepEqual(out.trimEnd().split("\n").sort(), ids.slice(1).sort());
 });
 
