@@ -38,7 +38,7 @@ export function asError(error: unknown): Error {
 
 /** Reason and way out for errors that a full disk causes. */
 export const DISK_FULL =
-  "the node's disk is full; free space with `stop`, `remove`, `image rm` or `volume remove`, which delete containers, images or the data of a volume";
+  "the node's disk is full; free space with `remove`, `image rm` or `volume remove`, which delete containers, images or the data of a volume";
 
 /** Reports whether an error of a system call, a program or containerd says that a disk has no free blocks or inodes. */
 export function isDiskFull(error: unknown): boolean {

@@ -121,7 +121,8 @@ export class AppHomes {
     if (group !== undefined && volumeRecords.homes.isMovedAway({ home, group })) {
       return `${place} after a move, and come back with ${wayBack}`;
     }
-    return `${place}, and come back ${isDown ? `after ${home.node} is back` : returnText(group, wayBack)}`;
+    if (isDown) return `${place}, where the services can use them, until ${home.node} is back`;
+    return `${place}, and come back ${returnText(group, wayBack)}`;
   }
 
   #wayBack(volume: string, { application, node }: Home): string {

@@ -101,7 +101,7 @@ class Site extends Scene {
     const { holder } = this.volumes[1].register;
     const away = holder === "n1"
       ? "n1 is unreachable"
-      : `its files are on ${holder}, and come back after n1 is back`;
+      : `its files are on ${holder}, where the services can use them, until n1 is back`;
     const folder = { path: "/srv/wiki", original: "/srv/.hypercore-originals/wiki" };
     const folders = [{ folder, absence: this.#isLive("n1") ? "" : away }];
     return create(AppHomeSchema, { node: "n1", nodeId: "n1", folders });
@@ -161,7 +161,7 @@ Deno.test("check reports a dead node as one problem after the failover", async (
     "Critical: Node n1 is down.",
     "  Volume shop_data has 1 of 2 copies in sync, n1 is missing.",
     "  Volume wiki_data has 1 of 2 copies in sync, n1 is missing.",
-    "  Application wiki: /srv/wiki on n1 is unavailable: its files are on n2, and come back after n1 is back.",
+    "  Application wiki: /srv/wiki on n1 is unavailable: its files are on n2, where the services can use them, until n1 is back.",
     "  Forecast: Application shop: if n2 dies, db, web would stay down (restoring a backup loses at most 15m of writes): only 1 of 3 nodes would be left, and a failover needs a majority.",
     "  Forecast: Application wiki: if n2 dies, db, web would stay down (restoring a backup loses at most 15m of writes): only 1 of 3 nodes would be left, and a failover needs a majority.",
     '  Fix: Start or reconnect n1. If n1 is gone for good, run "hypercore node lost n1", which discards all data that no other node or backup has.',
@@ -174,13 +174,13 @@ Deno.test("check says that a failover in progress needs no help", async () => {
   const site = new Site();
   site.set(["n1"], { life: "unreachable" });
   await assertPrints(site, 2, [
-    "CRITICAL: Node n1 is down. 0 of 4 services are running: shop/db, shop/web, wiki/db and 1 more are failing over to other nodes.",
+    "CRITICAL: Node n1 is down. 0 of 4 services are running. shop/db, shop/web, wiki/db and 1 more are failing over to other nodes.",
     "No data was lost: every write that was synced to disk is on a running node.",
     "The last backup is 9 minutes old.",
     "",
     "Critical: Node n1 is down: 4 services are failing over; it was the primary node of the volumes shop_data, wiki_data.",
-    "  Application shop may be down; web is starting on another node; db is failing over to the copy on n2 (within seconds, or after 2m if only the agent of n1 has failed).",
-    "  Application wiki may be down; web is starting on another node; db is failing over to the copy on n2 (within seconds, or after 2m if only the agent of n1 has failed).",
+    "  Application shop may be down; web is starting on another node; db is failing over to the copy on n2 (within seconds, or after 2m if n1 is still running the service without its agent).",
+    "  Application wiki may be down; web is starting on another node; db is failing over to the copy on n2 (within seconds, or after 2m if n1 is still running the service without its agent).",
     "  Volume shop_data has 1 of 2 copies in sync, n1 is missing.",
     "  Volume wiki_data has 1 of 2 copies in sync, n1 is missing.",
     "  Application wiki: /srv/wiki on n1 is unavailable: n1 is unreachable.",
@@ -199,7 +199,7 @@ Deno.test("check reports a full disk as one problem", async () => {
     "The last backup is 9 minutes old.",
     "",
     "Critical: Node n3 has run out of disk space: 0 % of its disk is free (40 MiB).",
-    "  Node n3 accepts no new workloads: the node's disk is full; free space with `stop`, `remove`, `image rm` or `volume remove`, which delete containers, images or the data of a volume.",
+    "  Node n3 accepts no new workloads: the node's disk is full; free space with `remove`, `image rm` or `volume remove`, which delete containers, images or the data of a volume.",
     '  Fix: Free up space on n3, or enlarge its disk. "hypercore volume list" and "hypercore image list" show what you could remove.',
     "",
     "Add --all to see forecasts and details.",
@@ -242,7 +242,7 @@ Deno.test("check says which writes are gone after a lost node's volume was resto
     "The last backup is 9 minutes old.",
     "",
     "Warning: Volume shop_data was restored to older data: a copy from 24 minutes ago.",
-    '  Fix: Find out what the application lacks, and enter that again if you can. Then run "hypercore volume acknowledge shop_data" to clear this warning.',
+    '  Fix: Find out which data is missing in the application, and enter it again if you can. Then run "hypercore volume acknowledge shop_data" to clear this warning.',
     "",
     "Note: Node n1 was declared lost or removed, and is no longer a member.",
     "Add --all to see forecasts and details.",

@@ -46,7 +46,7 @@ Deno.test("a node with a full disk starts, serves, frees space and recovers", as
     for (const args of [["spawn", ...SMALL], ["secret", "set", "key"], deploy]) {
       const { code, err } = await agent.cli(args, args[0] === "secret" ? { stdin: "text" } : {});
       assert.notEqual(code, 0);
-      assert.match(err, /the node's disk is full; free space with `stop`/);
+      assert.match(err, /the node's disk is full; free space with `remove`/);
     }
   });
 

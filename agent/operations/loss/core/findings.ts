@@ -538,7 +538,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
     const found: Finding[] = [];
     if (restoredAtMs > 0) {
       const remedy =
-        `find out what the application lacks, and enter that again if you can. Then run "hypercore volume acknowledge ${subject}" to clear this warning`;
+        `find out which data is missing in the application, and enter it again if you can. Then run "hypercore volume acknowledge ${subject}" to clear this warning`;
       found.push({
         status: "warning",
         topic: "restore",

@@ -148,7 +148,7 @@ function nextOf(fate: Fate, snapshot: Snapshot): Next {
   const mirrors = liveMirrors(snapshot, register).map(({ nodeName }) => nodeName).join(" or ");
   const wait = afterMs === 0
     ? ""
-    : ` (within seconds, or after ${after} if only the agent of ${name} has failed)`;
+    : ` (within seconds, or after ${after} if ${name} is still running the service without its agent)`;
   return { outcome: "switches", text: `failing over to the copy on ${mirrors}${wait}${caveat}` };
 }
 

@@ -41,7 +41,7 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
       (s) => mirrored(s, { ports: { 80: 80 } }),
     ],
     [
-      /^switches: failing over to the copy on n2 \(within seconds, or after 2m if only the agent of n1 has failed\)$/,
+      /^switches: failing over to the copy on n2 \(within seconds, or after 2m if n1 is still running the service without its agent\)$/,
       mirrored,
     ],
     [/^switches: failing over to the copy on n2/, (s) => mirrored(s).workload.nodeId = undefined],

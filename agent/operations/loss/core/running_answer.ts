@@ -53,7 +53,7 @@ export function runningAnswer(knowledge: Knowledge): Answer<RunningState> {
   const count = `${running} of ${countOf(services.length, "service")} ${
     running === 1 ? "is" : "are"
   } running`;
-  return { state: others[0].state, text: services.length === 1 ? `${details}.` : `${count}: ${details}.` };
+  return { state: others[0].state, text: services.length === 1 ? `${details}.` : `${count}. ${details}.` };
 }
 
 function servicesOf(application: AppState, knowledge: Knowledge): Service[] {
