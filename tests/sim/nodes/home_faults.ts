@@ -172,7 +172,7 @@ export const OF_HOMES = {
       await world.pass(REPLACE_MS + 60_000);
       assert.match(
         (await third.run("apps shop")).out,
-        /\/srv\/pg on n\d is unavailable: .* return after n\d is back/,
+        /\/srv\/pg on n\d is unavailable: .* until n\d is back/,
       );
       holder.start();
       await returnsAfter(world, { home: holder, waitMs: failbackMs });
