@@ -107,7 +107,7 @@ async function usageErrors(line: string): Promise<string[]> {
 function isFirstUseUnlinked(term: string, text: string): boolean {
   const [beforeLink] = text.split(`glossary.md#${term.replaceAll(" ", "-")})`);
   const prose = beforeLink.replace(/^ *```[^]*?^ *```$|^#.*|\[[^\]]*\]\([^)]*|`[^`]*`|"[^"\n]*"/gm, "-");
-  return new RegExp(`\\b${term}(s|ed)?\\b`, "i").test(prose);
+  return new RegExp(`\\b${term.replace(/y$/, "(y|ies)")}(s|ed)?\\b`, "i").test(prose);
 }
 
 /** Returns the anchors that GitHub gives to the headings of a page. */
