@@ -58,7 +58,7 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
   aspect: string;
 
   /**
-   * What it says apart from its subject. It is the same for the many troubles that one cause makes.
+   * The problem's text without its subject. It is the same for all problems that have the same cause.
    *
    * @generated from field: string gist = 8;
    */
@@ -142,7 +142,7 @@ export type WebhookStatus = Message<"hypercore.v1.WebhookStatus"> & {
   problem: string;
 
   /**
-   * Troubles that were reported, and not yet as resolved.
+   * Problems that have been reported, and whose resolution has not been reported yet.
    *
    * @generated from field: repeated hypercore.v1.Trouble reported = 4;
    */

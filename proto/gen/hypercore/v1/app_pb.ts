@@ -60,7 +60,7 @@ export type Application = Message<"hypercore.v1.Application"> & {
   project?: Project | undefined;
 
   /**
-   * Folders that become volumes with this deployment, and all that are left out from now on. Absent for no change.
+   * Directories that become volumes with this deployment, and all directories that are excluded from now on. Absent for no change.
    *
    * @generated from field: hypercore.v1.AppFolders folders = 10;
    */
@@ -79,7 +79,7 @@ export type Application = Message<"hypercore.v1.Application"> & {
   wantsCopies: boolean;
 
   /**
-   * Set if the services get the real paths of the called node. It needs the token in that node's data directory.
+   * Set if the services bind-mount paths of the called node. Setting it needs the token in that node's data directory.
    *
    * @generated from field: hypercore.v1.ProjectHome home = 12;
    */
@@ -107,7 +107,7 @@ export const ApplicationSchema: GenMessage<Application> = /*@__PURE__*/
  */
 export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   /**
-   * Every revision mounts these volumes in place of the folders.
+   * Every revision mounts these volumes in place of the directories.
    *
    * @generated from field: repeated hypercore.v1.FolderVolume volumes = 1;
    */
@@ -129,14 +129,14 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   wantsCopies: boolean;
 
   /**
-   * Absent unless the application has real paths of its project.
+   * Absent unless the application has bind mounts of its project's paths.
    *
    * @generated from field: hypercore.v1.ProjectHome home = 30;
    */
   home?: ProjectHome | undefined;
 
   /**
-   * Whether root has ever given it real paths. Nodes may then allow it more than root still mounts.
+   * Whether root has ever given the application bind mounts. Nodes may then still allow it paths that root's deploys no longer mount.
    *
    * @generated from field: bool had_real_paths = 31;
    */
@@ -157,7 +157,7 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   trustsTokens: boolean;
 
   /**
-   * The mounts of root's latest deployment that are paths of a node or in covered folders. Tokens get no more of a project.
+   * The mounts of root's latest deployment that are paths of a node or in managed directories. Tokens can mount no other part of a project.
    *
    * @generated from field: repeated hypercore.v1.ServiceMount root_mounts = 32;
    */
@@ -293,7 +293,7 @@ export const KeptBackupSchema: GenMessage<KeptBackup> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 3);
 
 /**
- * A covered folder: a volume that is mounted at the path from which it was filled. None lies within another.
+ * A managed directory: a volume that is mounted at the path from which it was seeded. Managed directories are never nested.
  *
  * @generated from message hypercore.v1.FolderVolume
  */
@@ -311,7 +311,7 @@ export type FolderVolume = Message<"hypercore.v1.FolderVolume"> & {
   volume: string;
 
   /**
-   * Name of the node from which the volume was filled.
+   * Name of the node from which the volume was seeded.
    *
    * @generated from field: string node = 4;
    */
@@ -473,14 +473,14 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
   folders?: AppFolders | undefined;
 
   /**
-   * Whether some node is its home.
+   * Whether the application has a home node.
    *
    * @generated from field: bool has_home = 51;
    */
   hasHome: boolean;
 
   /**
-   * Absent unless it has covered folders.
+   * Absent unless the application has managed directories.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */
@@ -514,7 +514,7 @@ export const GetFoldersResponseSchema: GenMessage<GetFoldersResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_app, 10);
 
 /**
- * A node on which a service has used pinned folders.
+ * A node on which a service has used pinned directories.
  *
  * @generated from message hypercore.v1.FolderHome
  */
@@ -770,7 +770,7 @@ export type Dependency = Message<"hypercore.v1.Dependency"> & {
   condition: string;
 
   /**
-   * Restarts or replaces this service's replicas when that is done to those of the dependency.
+   * Restarts or replaces this service's replicas whenever the dependency's replicas are restarted or replaced.
    *
    * @generated from field: bool restart = 3;
    */
@@ -792,7 +792,7 @@ export const DependencySchema: GenMessage<Dependency> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 16);
 
 /**
- * Content of a config, a secret of the Compose file, or a small read-only folder.
+ * Content of a config, a secret of the Compose file, or a small read-only directory.
  *
  * @generated from message hypercore.v1.Content
  */
@@ -989,14 +989,14 @@ export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
   imageDigests: { [key: string]: string };
 
   /**
-   * Another application, which moves in after this one. Clients reach neither until the rollout of that one has succeeded too.
+   * Another application, which is migrated after this one. Clients reach neither application until the other's rollout has succeeded too.
    *
    * @generated from field: string opens_with = 4;
    */
   opensWith: string;
 
   /**
-   * Whether the containers have run on the called node, which then becomes the home.
+   * Whether the containers have run on the called node, which then becomes the home node.
    *
    * @generated from field: bool is_local = 20;
    */
@@ -1085,7 +1085,7 @@ export type RestartAppRequest = Message<"hypercore.v1.RestartAppRequest"> & {
   furtherServices: string[];
 
   /**
-   * Time between stop signal and SIGKILL; that of each service by default.
+   * Time between stop signal and SIGKILL; by default, each service's own setting.
    *
    * @generated from field: optional uint32 grace_ms = 4;
    */
@@ -1196,7 +1196,7 @@ export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
   services: string[];
 
   /**
-   * Time between stop signal and SIGKILL; that of each service by default.
+   * Time between stop signal and SIGKILL; by default, each service's own setting.
    *
    * @generated from field: optional uint32 grace_ms = 3;
    */
@@ -1253,7 +1253,7 @@ export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
  */
 export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
   /**
-   * Has one service, whose template is that of the job. An application of this name must exist.
+   * Has one service, whose template describes the job. An application of this name must exist.
    *
    * @generated from field: hypercore.v1.Application application = 1;
    */
@@ -1467,7 +1467,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
   application: string;
 
   /**
-   * Also removes the application's own volumes with their data, but not those of the project's folders.
+   * Also removes the application's own volumes with their data, but not the volumes that hold the project's directories.
    *
    * @generated from field: bool remove_volumes = 2;
    */
@@ -1631,7 +1631,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
   isOnlyOffsite: boolean;
 
   /**
-   * Paths of the covered folders, by the names of their volumes. A restore replaces all their files.
+   * Paths of the managed directories, by the names of their volumes. A restore replaces all their files.
    *
    * @generated from field: map<string, string> covered_folders = 4;
    */
@@ -1902,7 +1902,7 @@ export const RolloutResultSchema: GenMessage<RolloutResult> = /*@__PURE__*/
  */
 export type Plan = Message<"hypercore.v1.Plan"> & {
   /**
-   * Number of the new revision; that of the current one if nothing changes.
+   * Number of the new revision; the current revision's number if nothing changes.
    *
    * @generated from field: uint64 revision = 1;
    */
@@ -1914,14 +1914,14 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
   changes: ServiceChange[];
 
   /**
-   * What the user may have to act on, such as an update that stops replicas first for lack of room.
+   * What the user may have to act on, such as an update that stops replicas first for lack of capacity.
    *
    * @generated from field: repeated string notes = 3;
    */
   notes: string[];
 
   /**
-   * Risks for the data, such as replicas that write to one folder.
+   * Risks for the data, such as replicas that write to one directory.
    *
    * @generated from field: repeated string warnings = 4;
    */
@@ -1943,7 +1943,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
   details: string[];
 
   /**
-   * Those of the warnings that each deployment of this application would repeat, because they are about a state that its owner has chosen.
+   * The warnings that each deployment of this application would repeat, because they are about a state that its owner has chosen.
    *
    * @generated from field: repeated string lasting_warnings = 10;
    */
@@ -2211,7 +2211,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   copies: number;
 
   /**
-   * Absent unless it has covered folders.
+   * Absent unless the application has managed directories.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */
@@ -2992,7 +2992,7 @@ export const AppService: GenService<{
     output: typeof ProtectionSchema;
   },
   /**
-   * Returns the folders of nodes that an application keeps in volumes, or leaves out. The application need not exist.
+   * Returns an application's managed directories and excluded directories. The application need not exist.
    *
    * @generated from rpc hypercore.v1.AppService.GetFolders
    */
@@ -3205,7 +3205,7 @@ export const AppService: GenService<{
     output: typeof ListServiceImagesResponseSchema;
   },
   /**
-   * Backs up all volumes of an application as of one moment. Returns when the backup is complete.
+   * Backs up all volumes of an application as one restore point. Returns when the backup is complete.
    *
    * @generated from rpc hypercore.v1.AppService.Backup
    */

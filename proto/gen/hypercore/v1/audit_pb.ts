@@ -107,7 +107,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   via: string;
 
   /**
-   * IP address of the caller; "gossip" for a query of an original node.
+   * IP address of the caller; "gossip" for a query from a node that runs the upstream project.
    *
    * @generated from field: string from = 5;
    */

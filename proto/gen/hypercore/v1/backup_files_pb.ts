@@ -195,8 +195,8 @@ export const ReadBackupFilesResponseSchema: GenMessage<ReadBackupFilesResponse> 
   messageDesc(file_hypercore_v1_backup_files, 4);
 
 /**
- * Single files and folders of backups, for clients. The called node reads the backup, so the volume's node may be down. Implemented
- * in agent/operations/backup_files/mod.ts.
+ * Single files and directories of backups, for clients. The called node reads the backup, so the volume's node may be down. Implemented in
+ * agent/operations/backup_files/mod.ts.
  *
  * @generated from service hypercore.v1.BackupFileService
  */

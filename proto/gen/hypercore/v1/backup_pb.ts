@@ -90,7 +90,7 @@ export type RestoreBackupRequest = Message<"hypercore.v1.RestoreBackupRequest"> 
   atMs: bigint;
 
   /**
-   * Name of the new volume. By default the name of the original, or NAME-YYYYMMDD-HHMMSS if a volume has it.
+   * Name of the new volume. By default the name of the backed-up volume, or NAME-YYYYMMDD-HHMMSS if that name is taken.
    *
    * @generated from field: string new_name = 3;
    */

@@ -34,7 +34,7 @@ export const GetHttpsOfferRequestSchema: GenMessage<GetHttpsOfferRequest> = /*@_
  */
 export type HttpsOffer = Message<"hypercore.v1.HttpsOffer"> & {
   /**
-   * Those of the domains that are new, and would have no HTTPS. Empty if the cluster has an authority or a certificate of the operator.
+   * The domains that are new, and would have no HTTPS. Empty if the cluster has an authority or a certificate of the operator.
    *
    * @generated from field: repeated string domains = 1;
    */

@@ -112,7 +112,7 @@ export type Member = Message<"hypercore.v1.Member"> & {
   tunnel?: TunnelPath | undefined;
 
   /**
-   * Its part in the way in: one for each of its floating addresses, and one for its entry command.
+   * The node's part in ingress: one item for each of its floating addresses, and one for its ingress command.
    *
    * @generated from field: repeated hypercore.v1.EntryRole entry = 15;
    */
@@ -856,7 +856,7 @@ export type DecideRequest = Message<"hypercore.v1.DecideRequest"> & {
   node: string;
 
   /**
-   * Empty for all; with Discard, for all that are suspended.
+   * Empty for all subjects; with Discard, for all quarantined subjects.
    *
    * @generated from field: repeated string subjects = 2;
    */
@@ -875,7 +875,7 @@ export const DecideRequestSchema: GenMessage<DecideRequest> = /*@__PURE__*/
  */
 export type ReviewResponse = Message<"hypercore.v1.ReviewResponse"> & {
   /**
-   * Suspended ones first. From Confirm and Discard: those that the call has affected.
+   * Quarantined records come first. In the response of Confirm and Discard, these are the records that the call has affected.
    *
    * @generated from field: repeated hypercore.v1.Unconfirmed unconfirmed = 1;
    */
@@ -1328,7 +1328,7 @@ export const ClusterAdminService: GenService<{
     output: typeof ReviewResponseSchema;
   },
   /**
-   * Accepts what a revoked node wrote. What is suspended applies again.
+   * Accepts what a revoked node wrote. Quarantined records apply again.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Confirm
    */
@@ -1338,7 +1338,7 @@ export const ClusterAdminService: GenService<{
     output: typeof ReviewResponseSchema;
   },
   /**
-   * Removes suspended records of a revoked node.
+   * Removes quarantined records of a revoked node.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Discard
    */

@@ -115,7 +115,7 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Also waits until shells are shut out of the originals and their late edits are listed, which visits all files.
+   * Also waits until shells are shut out of the old directories and the late edits there are listed. That requires a scan of all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -161,7 +161,7 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   volume: string;
 
   /**
-   * "pending" (the path still has the original), "live", or "away" (every access fails).
+   * "pending" (the path still has the old directory), "live", or "away" (every access fails).
    *
    * @generated from field: string state = 4;
    */
@@ -175,7 +175,7 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   problem: string;
 
   /**
-   * Path of the renamed original; empty if there is none.
+   * Path to which the old directory was renamed; empty if there is none.
    *
    * @generated from field: string original = 6;
    */
@@ -209,7 +209,7 @@ export const CoverStatusSchema: GenMessage<CoverStatus> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cover, 6);
 
 /**
- * The folders of the called node at which volumes are mounted. No call can add one. Implemented in agent/storage/covers/mod.ts.
+ * The managed directories of the called node. No call can add one. Implemented in agent/storage/covers/mod.ts.
  *
  * @generated from service hypercore.v1.CoverService
  */

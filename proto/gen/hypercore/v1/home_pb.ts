@@ -229,7 +229,7 @@ export const FailbackRecordSchema: GenMessage<FailbackRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 8);
 
 /**
- * A folder of a node at which a part of a volume is mounted.
+ * A directory of a node at which a part of a volume is mounted.
  *
  * @generated from message hypercore.v1.HomeFolder
  */
@@ -247,8 +247,7 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
   volume: string;
 
   /**
-   * Relative to the volume; empty for all of it.
-   * Path of the renamed original; empty if there is none, or no longer.
+   * Path to which the old directory was renamed; empty if there is none, or if it has been deleted.
    *
    * @generated from field: string original = 4;
    */
@@ -262,7 +261,7 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
   problem: string;
 
   /**
-   * Relative paths of some files that changed in the original after its copy.
+   * Relative paths of some files that changed in the old directory after it was copied.
    *
    * @generated from field: repeated string late_changes = 6;
    */
@@ -393,7 +392,7 @@ export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 11);
 
 /**
- * Where the files of an application's covered folders are.
+ * Where the files of an application's managed directories are.
  *
  * @generated from message hypercore.v1.AppHome
  */
@@ -481,7 +480,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
   dockerVolume: string;
 
   /**
-   * That of its SharedFolder; empty while it is not covered.
+   * Path of the volume's SharedFolder; empty while that is not a managed directory.
    *
    * @generated from field: string path = 4;
    */
@@ -510,7 +509,7 @@ export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 14);
 
 /**
- * A folder that another application has covered.
+ * A managed directory of another application.
  *
  * @generated from message hypercore.v1.SharedFolder
  */
@@ -552,7 +551,7 @@ export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
  */
 export const HomeService: GenService<{
   /**
-   * Has the holder of a volume move it with its group to the caller, which is its home. Returns when the move has ended.
+   * Makes a volume's primary move the volume and its group to the caller, which is their home node. Returns when the move has finished.
    *
    * @generated from rpc hypercore.v1.HomeService.SendHome
    */
@@ -562,7 +561,7 @@ export const HomeService: GenService<{
     output: typeof SendHomeResponseSchema;
   },
   /**
-   * Has the holder of volumes that no workload uses move them to another node. Returns when the move has ended.
+   * Makes the primary of volumes that no workload uses move them to another node. Returns when the move has finished.
    *
    * @generated from rpc hypercore.v1.HomeService.SendUnused
    */

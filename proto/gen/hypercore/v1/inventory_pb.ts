@@ -64,8 +64,8 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   docker?: DockerRemains | undefined;
 
   /**
-   * The paths that have ever been its managed directories, unless they have been those of another application too. Root on the node can
-   * find their old directories, also after the managed directory has been released. Omits nodes that were declared lost.
+   * The paths that have ever been the application's managed directories, unless they have been another application's too. Root on the node
+   * can find their old directories, also after the managed directory has been released. Omits nodes that were declared lost.
    *
    * @generated from field: repeated hypercore.v1.HostPath converted_paths = 8;
    */

@@ -361,7 +361,7 @@ export const NodeLogSchema: GenMessage<NodeLog> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 9);
 
 /**
- * The logs of applications, services and workloads, including those of containers that were replaced, moved or removed. Every node
+ * The logs of applications, services and workloads, including the logs of containers that were replaced, moved or removed. Every node
  * answers for the whole cluster. Implemented in agent/scheduling/logs/.
  *
  * @generated from service hypercore.v1.LogService

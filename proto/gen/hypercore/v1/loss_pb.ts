@@ -259,7 +259,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   isForecast: boolean;
 
   /**
-   * Time of the earlier probes that have revealed it, milliseconds since the epoch; zero if it is of this moment.
+   * Time of the earlier probes that revealed the finding, milliseconds since the epoch; zero if the finding is current.
    *
    * @generated from field: double probed_at_ms = 12;
    */
@@ -1265,7 +1265,7 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Returns the forecasts of Check that are not "ok", except those of the topic "node", as far as they need no new probes.
+   * Returns the forecasts of Check that are not "ok" and need no new probes. Omits forecasts with the topic "node".
    *
    * @generated from rpc hypercore.v1.LossService.ListForecasts
    */

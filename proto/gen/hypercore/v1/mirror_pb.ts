@@ -73,7 +73,7 @@ export type SetVolumeResponse = Message<"hypercore.v1.SetVolumeResponse"> & {
   names: string[];
 
   /**
-   * That of the request.
+   * The value from the request.
    *
    * @generated from field: uint32 min_copies = 2;
    */
@@ -109,7 +109,7 @@ export const CompareVolumeRequestSchema: GenMessage<CompareVolumeRequest> = /*@_
  */
 export type CompareVolumeResponse = Message<"hypercore.v1.CompareVolumeResponse"> & {
   /**
-   * Number of blocks that differ from the holder's, by the name of each other node with a copy in sync.
+   * Number of blocks that differ from the primary's copy, by the name of each other node with a copy in sync.
    *
    * @generated from field: map<string, uint32> differing_blocks = 1;
    */

@@ -299,7 +299,7 @@ export const OffsiteStatusResponseSchema: GenMessage<OffsiteStatusResponse> = /*
   messageDesc(file_hypercore_v1_offsite, 8);
 
 /**
- * A path of a node that a service writes, and that is neither covered nor excluded. No backup has it.
+ * A path of a node that a service writes, and that is neither in a managed directory nor excluded. No backup has it.
  *
  * @generated from message hypercore.v1.UnprotectedPath
  */
@@ -413,7 +413,7 @@ export type RestoreOffsiteRequest = Message<"hypercore.v1.RestoreOffsiteRequest"
   atMs: bigint;
 
   /**
-   * Name of the new volume. By default the name of the original, or NAME-YYYYMMDD-HHMMSS if a volume has it.
+   * Name of the new volume. By default the name of the backed-up volume, or NAME-YYYYMMDD-HHMMSS if that name is taken.
    *
    * @generated from field: string new_name = 3;
    */

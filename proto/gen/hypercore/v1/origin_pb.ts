@@ -76,7 +76,7 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   volume: string;
 
   /**
-   * "project" (a filled volume), "node" (a covered folder) or "docker" (a volume of Docker).
+   * "project" (a seeded volume), "node" (a managed directory) or "docker" (a volume migrated from Docker).
    *
    * @generated from field: string kind = 2;
    */
@@ -97,7 +97,8 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   dockerVolume: string;
 
   /**
-   * Set from BeginCopy until a revision has the volume. Meanwhile the original counts, and no workload can mount the volume.
+   * Set from BeginCopy until a revision has the volume. Meanwhile the source of the copy is authoritative, and no workload can mount the
+   * volume.
    *
    * @generated from field: bool is_incomplete = 5;
    */
@@ -111,7 +112,7 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   isShared: boolean;
 
   /**
-   * Of the files with which a volume of the kind "project" was filled; empty if there were none. Only clients compare it.
+   * Digest of the files with which a volume of the kind "project" was seeded; empty if there were none. Only clients compare it.
    *
    * @generated from field: string digest = 7;
    */
@@ -203,7 +204,7 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   copyId: string;
 
   /**
-   * Gives up an interrupted move from Docker.
+   * Abandons an interrupted migration from Docker.
    *
    * @generated from field: bool abandons_move = 6;
    */
@@ -241,7 +242,7 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
   target: string;
 
   /**
-   * Relative to the project's folder, such as "./data", "../data" or ".".
+   * Relative to the project's directory, such as "./data", "../data" or ".".
    *
    * @generated from field: string path = 3;
    */

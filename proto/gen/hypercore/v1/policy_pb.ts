@@ -304,7 +304,7 @@ export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   name: string;
 
   /**
-   * Weight; those of a node's terms add up to 1.
+   * The weights of a node's terms add up to 1.
    *
    * @generated from field: double weight = 2;
    */

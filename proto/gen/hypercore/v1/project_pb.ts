@@ -19,7 +19,7 @@ export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
  */
 export type Project = Message<"hypercore.v1.Project"> & {
   /**
-   * Absolute path of its folder on that client.
+   * Absolute path of the project's directory on that client.
    *
    * @generated from field: string folder = 1;
    */
@@ -45,7 +45,7 @@ export type Project = Message<"hypercore.v1.Project"> & {
   missing: string[];
 
   /**
-   * Paths of the folders to which services write.
+   * Paths of the directories to which services write.
    *
    * @generated from field: repeated string data_folders = 5;
    */
@@ -64,14 +64,14 @@ export const ProjectSchema: GenMessage<Project> = /*@__PURE__*/
  */
 export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   /**
-   * Relative to the project's folder; absolute if it lies outside.
+   * Relative to the project's directory; absolute if it lies outside.
    *
    * @generated from field: string path = 1;
    */
   path: string;
 
   /**
-   * For a folder, a tar archive. Absent if the file is that of a mount; GetProject then adds it, unless it is in a volume.
+   * For a directory, a tar archive. Absent if the file is the source of a mount. GetProject then adds the file, unless it is in a volume.
    *
    * @generated from field: optional bytes data = 2;
    */
@@ -120,7 +120,7 @@ export const ProjectFileSchema: GenMessage<ProjectFile> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_project, 1);
 
 /**
- * The folder of a node from which alone an application is deployed. See agent/spec/home/project_home.ts.
+ * The only node and directory from which an application may be deployed. See agent/spec/home/project_home.ts.
  *
  * @generated from message hypercore.v1.ProjectHome
  */
@@ -138,7 +138,7 @@ export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
   nodeId: string;
 
   /**
-   * Absolute, without symbolic links. Empty in a request from a folder that is no project, such as a home directory.
+   * Absolute, without symbolic links. Empty in a request from a directory that is not a project, such as a home directory.
    *
    * @generated from field: string folder = 3;
    */
@@ -152,7 +152,7 @@ export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
   fileId: string;
 
   /**
-   * The files and folders that root reads for a deployment, such as Compose files and build contexts. Relative to `folder`.
+   * The files and directories that root reads for a deployment, such as Compose files and build contexts. Relative to `folder`.
    *
    * @generated from field: repeated string read_paths = 5;
    */
@@ -176,8 +176,8 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
   application: string;
 
   /**
-   * Makes this folder of the called node the home, if the application has one. It needs the token in that node's data directory.
-   * The response is empty then.
+   * Makes the called node the home node, with this directory as the project's directory, if the application has a home node. It needs the
+   * token in that node's data directory. The response is then empty.
    *
    * @generated from field: string home_folder = 10;
    */

@@ -208,7 +208,8 @@ export const EndMembershipResponseSchema: GenMessage<EndMembershipResponse> = /*
   messageDesc(file_hypercore_v1_removal, 10);
 
 /**
- * Removal of a healthy node. Any node forwards these calls to that one. Implemented in agent/operations/removal/removal_service.ts.
+ * Removal of a healthy node. Any node forwards these calls to the node that is being removed. Implemented in
+ * agent/operations/removal/removal_service.ts.
  *
  * @generated from service hypercore.v1.RemovalService
  */

@@ -17,7 +17,7 @@ export const file_hypercore_v1_settings: GenFile = /*@__PURE__*/
  */
 export type Setting = Message<"hypercore.v1.Setting"> & {
   /**
-   * That of the agent's flag: "acme", "acme-email", "acme-eab", "cluster-base-url", "hsts", "registry-mirror" or "trusted-proxy".
+   * The name of the agent's flag: "acme", "acme-email", "acme-eab", "cluster-base-url", "hsts", "registry-mirror" or "trusted-proxy".
    *
    * @generated from field: string name = 1;
    */

@@ -76,7 +76,7 @@ export type TunnelPath = Message<"hypercore.v1.TunnelPath"> & {
   port: number;
 
   /**
-   * "up"; "silent" if probes get no answer; "unknown" before the first probe; "unusable" if the two ends do not fit.
+   * "up"; "silent" if probes get no answer; "unknown" before the first probe; "unusable" if the two ends are incompatible.
    *
    * @generated from field: string status = 4;
    */

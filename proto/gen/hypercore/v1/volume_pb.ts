@@ -107,7 +107,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   restoredAtMs: bigint;
 
   /**
-   * The copies of a mirrored volume, with that of its node; empty for a plain directory.
+   * The copies of a mirrored volume, including the primary's copy; empty for a plain directory.
    *
    * @generated from field: repeated hypercore.v1.VolumeCopy copies = 20;
    */
@@ -126,7 +126,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   capacityBytes: bigint;
 
   /**
-   * Whether it was given no size, so that its capacity follows the room on the disks of its copies.
+   * Whether the volume was given no size, so that its capacity follows the free space on the disks of its copies.
    *
    * @generated from field: bool grows = 25;
    */
@@ -166,7 +166,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   dataPathReason: string;
 
   /**
-   * Path of the covered folder whose files it has; empty for other volumes.
+   * Path of the managed directory whose files the volume holds; empty for other volumes.
    *
    * @generated from field: string folder = 50;
    */
@@ -199,7 +199,7 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   state: string;
 
   /**
-   * While it catches up: from 0 to 1.
+   * Progress of a resync, from 0 to 1.
    *
    * @generated from field: double progress = 3;
    */
@@ -334,7 +334,7 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   kind: string;
 
   /**
-   * Name of the working node; for a catch-up or comparison, that of the copy.
+   * Name of the node that does the work; for a resync or comparison, the name of the copy's node.
    *
    * @generated from field: string node = 4;
    */
@@ -414,7 +414,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
   node: string;
 
   /**
-   * Gives up a volume whose data is missing on its node, so that the name can be used again.
+   * Discards a volume whose data is missing on its node, so that the name can be used again.
    *
    * @generated from field: bool lost = 3;
    */
@@ -690,7 +690,7 @@ export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
   copies: number;
 
   /**
-   * Whether its data is written straight into its disk image, and so needs room only once.
+   * Whether the volume's data is written straight into its disk image, and so needs disk space only once.
    *
    * @generated from field: bool is_direct = 3;
    */
@@ -827,7 +827,7 @@ export const VolumeService: GenService<{
     output: typeof ImportVolumeResponseSchema;
   },
   /**
-   * Fails with the reason if the disks have no room for volumes that a client is about to import. Changes nothing.
+   * Fails with the reason if the disks lack the free space for volumes that a client is about to import. Changes nothing.
    *
    * @generated from rpc hypercore.v1.VolumeService.CheckRoom
    */

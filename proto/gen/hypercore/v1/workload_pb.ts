@@ -237,7 +237,7 @@ export type RestartRequest = Message<"hypercore.v1.RestartRequest"> & {
   id: string;
 
   /**
-   * Time between stop signal and SIGKILL; that of the workload by default.
+   * Time between stop signal and SIGKILL; by default, the workload's own setting.
    *
    * @generated from field: optional uint32 grace_ms = 2;
    */
@@ -1032,7 +1032,7 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 29);
 
 /**
- * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
+ * Workloads, beyond the four calls of the upstream project. An id field accepts an id or a name. Implemented in
  * agent/scheduling/forwarding/workload_service.ts.
  *
  * @generated from service hypercore.v1.WorkloadService

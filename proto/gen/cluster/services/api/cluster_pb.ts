@@ -413,7 +413,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   hostname: string;
 
   /**
-   * Additional entries of /etc/hosts, "name=address". The address "host-gateway" is that of the node.
+   * Additional entries of /etc/hosts, "name=address". The address "host-gateway" stands for the node's address.
    *
    * @generated from field: repeated string extra_hosts = 175;
    */
@@ -546,14 +546,14 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   exceedsDefaults: boolean;
 
   /**
-   * Gives each replica of a service with pinned directories a node of its own. By default they share those of one node.
+   * Gives each replica of a service with pinned directories a node of its own. By default all replicas share the directories of one node.
    *
    * @generated from field: bool one_per_node = 206;
    */
   onePerNode: boolean;
 
   /**
-   * Set by agents for a service that cannot leave the home of its application.
+   * Set by agents for a service that cannot leave its application's home node.
    *
    * @generated from field: cluster.services.api.HomeTie home_tie = 207;
    */
@@ -567,9 +567,9 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   privileged: boolean;
 
   /**
-   * "host" for the node's network, "none" for only a loopback interface, or "container:ID" for that of another workload, on whose node it
-   * then runs. Templates of services have "service:NAME" instead. By default it has a network of its own. With "internet-only" it has
-   * one too, from which it reaches no private address, node or other workload.
+   * "host" for the node's network, "none" for only a loopback interface, or "container:ID" for another workload's network, which also
+   * selects that workload's node. Templates of services have "service:NAME" instead. By default the workload has a network of its own. With
+   * "internet-only" it has one too, from which it reaches no private address, node or other workload.
    *
    * @generated from field: string network_mode = 221;
    */
@@ -598,7 +598,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   routing?: HttpRouting | undefined;
 
   /**
-   * For a service: if the lowest TCP port that its image exposes is below this number, the host ports 80 and 443 lead to that one.
+   * For a service: if the lowest TCP port that its image exposes is below this number, the host ports 80 and 443 are routed to that port.
    *
    * @generated from field: uint32 image_port_below = 281;
    */
@@ -634,7 +634,7 @@ export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
  */
 export type HomeTie = Message<"cluster.services.api.HomeTie"> & {
   /**
-   * Name of the home.
+   * Name of the home node.
    *
    * @generated from field: string node = 1;
    */
@@ -669,7 +669,7 @@ export type HttpRouting = Message<"cluster.services.api.HttpRouting"> & {
   port: number;
 
   /**
-   * A request takes the route with the longest path, among those of all services. Published states leave them out.
+   * A request takes the route with the longest path, among the routes of all services. Published states omit the routes.
    *
    * @generated from field: repeated cluster.services.api.HttpRoute routes = 2;
    */
@@ -1035,7 +1035,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   isGlobal: boolean;
 
   /**
-   * Whether the request's host name is that of its slot, and not one that its service sets for all replicas.
+   * Whether the request has the default host name of the replica's slot, rather than a name that the service sets for all replicas.
    *
    * @generated from field: bool has_default_hostname = 21;
    */
@@ -1398,21 +1398,21 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   pinned?: boolean | undefined;
 
   /**
-   * Relative path of the folder or file in a volume that is mounted instead of all of it. A missing folder is created.
+   * Relative path of a directory or file in the volume, which is mounted instead of the whole volume. A missing directory is created.
    *
    * @generated from field: string subpath = 7;
    */
   subpath: string;
 
   /**
-   * An empty volume is not filled with the image's files.
+   * An empty volume is not seeded with the image's files.
    *
    * @generated from field: bool no_copy = 8;
    */
   noCopy: boolean;
 
   /**
-   * A missing source of a bind mount is created as a folder.
+   * A missing source of a bind mount is created as a directory.
    *
    * @generated from field: bool create_source = 9;
    */
@@ -1448,7 +1448,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   home: string;
 
   /**
-   * The workload waits for a missing subpath, instead of getting an empty folder. Set for the paths in a covered folder.
+   * The workload waits for a missing subpath, instead of getting an empty directory. Set for the paths in a managed directory.
    *
    * @generated from field: bool awaits_subpath = 14;
    */
@@ -1776,7 +1776,7 @@ export type VolumeOutcome = Message<"cluster.services.api.VolumeOutcome"> & {
   reason: string;
 
   /**
-   * The folder that it covers, if any. It cannot be deleted while that has files.
+   * The managed directory at which the volume is mounted, if any. The volume cannot be deleted while that directory has files.
    *
    * @generated from field: string covered_folder = 5;
    */
@@ -2674,7 +2674,7 @@ export const RankSchema: GenEnum<Rank> = /*@__PURE__*/
   enumDesc(file_cluster_services_api_cluster, 1);
 
 /**
- * The four calls of the Go original, for the whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
+ * The four calls of the upstream project, for the whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
  *
  * @generated from service cluster.services.api.ClusterService
  */
