@@ -23,7 +23,9 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
   try {
     if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
   } catch (error) {
-    console.error(`hypercore: under load the agent may be slow to answer other nodes: ${reasonOf(error)}`);
+    console.error(
+      `hypercore: under load the agent may be slow to respond to other nodes: ${reasonOf(error)}`,
+    );
   }
   hideSecretArguments(Deno.args);
   return run(Deno.args, { ...denoIo(), ...hooks });

@@ -29,7 +29,7 @@ export function proxyFor(
 export async function openTunnel(url: URL, proxy: URL): Promise<net.Socket> {
   const target = `${url.hostname}:${url.port || 443}`;
   try {
-    if (proxy.protocol !== "http:") throw new Error("commands support only proxies with http://");
+    if (proxy.protocol !== "http:") throw new Error("only proxy URLs that begin with http:// are supported");
     const socket = net.connect({ host: bareHost(proxy), port: Number(proxy.port || 80) });
     const credentials = Buffer.from(unescape(`${proxy.username}:${proxy.password}`)).toString("base64");
     const authorization = proxy.username === "" ? "" : `Proxy-Authorization: Basic ${credentials}\r\n`;
@@ -38,7 +38,7 @@ export async function openTunnel(url: URL, proxy: URL): Promise<net.Socket> {
     return await opened(socket, "tunnel");
   } catch (cause) {
     throw new Error(
-      `the proxy ${proxy.host} does not connect to it (${reasonOf(cause)}); ` +
+      `the proxy ${proxy.host} cannot connect to that address (${reasonOf(cause)}); ` +
         `correct HTTPS_PROXY, or add ${bareHost(url)} to NO_PROXY`,
       { cause },
     );

@@ -37,5 +37,5 @@ export function sshReason(code: number | null, stderr: string): string {
   if (line.startsWith("Host key verification failed")) {
     return "Host key verification failed; log in once with ssh to see why";
   }
-  return printable(line, 500) || `ssh ended with ${code ?? "a signal"}`;
+  return printable(line, 500) || `ssh exited with ${code === null ? "a signal" : `code ${code}`}`;
 }

@@ -29,7 +29,7 @@ export async function requireFilesHere(
   const away = awayFolder(input);
   if (away === undefined) return;
   const { path, application } = away;
-  const action = `Cannot read the covered folder ${printable(path, Infinity)}`;
+  const action = `Cannot read the managed directory ${printable(path, Infinity)}`;
   const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
   const api = connectApi(options, io);
   const { home, nodeId } = await api.client(AppService).getFolders({ application }).catch(
@@ -38,7 +38,9 @@ export async function requireFilesHere(
   const own = home?.nodeId === nodeId ? home.folders.find(({ folder }) => folder!.path === path) : undefined;
   const reason = own !== undefined
     ? own.absence || "its volume is not mounted yet; try again"
-    : `it is no longer the home of "${application}"${home ? `, which is on ${home.node}` : ""}; ` +
-      `"hypercore checkout ${application} ${path}" takes the project back, and "hypercore volume remove ${path}" deletes only the path`;
+    : `it is no longer the project directory of "${application}"${
+      home ? `, whose home node is ${home.node}` : ""
+    }; ` +
+      `"hypercore checkout ${application} ${path}" moves the project back here, and "hypercore volume remove ${path}" removes only this unused path`;
   throw new CommandError(`${action}: ${printable(reason, Infinity)}`);
 }

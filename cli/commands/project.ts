@@ -99,7 +99,7 @@ export async function resolveNames(given: readonly string[], lookup: Lookup): Pr
   if (given.length > 0 && given.every((text) => text.includes("/") || isWorkloadId(text))) return plain;
   const project = await findProject(lookup).catch(async (error) => {
     if (!lookup.isReadOnly || !(error instanceof UsageError)) throw error;
-    await lookup.io.err(`warning: the project of this folder is ignored: ${error.message}\n`);
+    await lookup.io.err(`warning: the project in this directory is ignored: ${error.message}\n`);
   });
   if (project === undefined) return plain;
   const services = await Promise.all(given.map((text) => resolveService(text, { ...lookup, project })));
@@ -116,7 +116,7 @@ export async function resolveName(given: string | undefined, lookup: Lookup): Pr
 export async function resolveApplication(given: string | undefined, lookup: Lookup): Promise<string> {
   const name = given ?? (await resolveNames([], lookup)).at(0);
   if (name !== undefined) return name;
-  throw new UsageError("which application? Give its name, or run this in the folder of its Compose file");
+  throw new UsageError("which application? Give its name, or run this in the directory of its Compose file");
 }
 
 function hasDefaultFile(cwd: string): boolean {
@@ -164,7 +164,7 @@ async function requireOwn(
   const { isOwnApplication } = await import("./apps/consent/review.ts");
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
-    `the files of this folder name the application "${name}", which you have not deployed from here; ` +
+    `the Compose files in this directory define the application "${name}", which you have not deployed from here; ` +
       `"hypercore -p ${name} COMMAND" selects it`,
   );
 }

@@ -4,14 +4,14 @@
  */
 
 const COMMANDS = new Map(Object.entries({
-  alpha: "run Docker Compose itself for its experiments",
+  alpha: "run Docker Compose itself for its experimental commands",
   bridge: 'run it with Docker Compose, on the file that "hypercore config" prints',
   commit: 'describe the image in a Dockerfile, and run "hypercore build"',
   convert: 'use "hypercore config"',
   create: '"hypercore up --no-deps SERVICE" creates and starts one service, and "hypercore pull" gets images',
   export: '"hypercore cp SERVICE:/PATH -" writes a tar archive',
   images:
-    '"hypercore config --images" lists those of the project, and "hypercore image list" those of the node',
+    '"hypercore config --images" lists the images of the project, and "hypercore image list" the images of the node',
   pause: 'use "hypercore stop"; "hypercore backup" pauses the services by itself',
   port: '"hypercore ps SERVICE" shows its ports and its URL',
   publish: "run it with Docker Compose",
@@ -51,13 +51,14 @@ const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     "--environment --variables --no-interpolate --no-env-resolution":
       "leave it out to see the values of the variables, or read the Compose files for their names",
     "--hash": '"hypercore up --dry-run" shows which services have changed',
-    "--lock-image-digests --resolve-image-digests": '"hypercore ps --json" has the digests that run',
+    "--lock-image-digests --resolve-image-digests":
+      '"hypercore ps --json" shows the digests of the running images',
     "--models": "run a language model as a service",
     "--no-consistency --no-normalize --no-path-resolution": "leave it out to get a checked and complete file",
   },
   cp: {
     "--all": 'copy to a job by its id, which "hypercore ps -a" shows',
-    "-L --follow-link": "give the path to which the link leads",
+    "-L --follow-link": "give the target of the symbolic link",
     "--index": REPLICA,
   },
   exec: { "--index": REPLICA, "--privileged": 'use "hypercore run --privileged SERVICE"' },

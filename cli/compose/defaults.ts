@@ -18,7 +18,7 @@ export function noteDefaults(
     if (names.length > 0) detail(`${text}: ${names.join(", ")}`);
   };
   add(
-    "without a restart policy, a service is restarted if it fails after its deploy, and completed if it ends with exit code 0",
+    "without a restart policy, a service is restarted if it fails after its deploy, and counts as completed if it exits with code 0",
     ({ restart }) => restart === "",
   );
   add(
@@ -30,7 +30,7 @@ export function noteDefaults(
     (template) => template.memory === 0 && isVm(template),
   );
   add(
-    "files of the project are sent as copies, and a service is replaced when they change",
+    "files of the project are uploaded as copies, and a service is replaced when they change",
     ({ files, mounts }) =>
       files.some(({ record }) => !record.startsWith("secret/")) ||
       mounts.some(({ source, readOnly }) => readOnly && localPaths.includes(source)),

@@ -22,7 +22,9 @@ export function refuseNamedAddresses(services: readonly ReadService[], model: Ma
     const address = textOf(value);
     const user = settings.find(({ text }) => namesAddress(text, address));
     if (user === undefined) continue;
-    const reason = `addresses cannot be chosen, but ${printable(user.path)} relies on ${printable(address)}`;
+    const reason = `fixed IP addresses are not supported, but ${printable(user.path)} relies on ${
+      printable(address)
+    }`;
     throw invalid(value, `${reason}; ${/\.dns($|\[)/.test(user.path) ? INSTEAD_OF_DNS : instead}`);
   }
 }

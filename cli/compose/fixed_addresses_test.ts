@@ -36,7 +36,7 @@ Deno.test("a network is refused if it would lack its addresses or protections", 
     const [network, message] of [
       ["driver: macvlan", /macvlan is not supported.*network_mode: host/],
       ["driver: ipvlan", /ipvlan is not supported/],
-      ["external: true", /ipv4_address: addresses cannot be chosen/],
+      ["external: true", /ipv4_address: fixed IP addresses are not supported/],
       ["driver_opts: {com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}", /in each entry of ports/],
       ["driver_opts: {com.docker.network.bridge.enable_icc: false}", /separate networks/],
     ] as const

@@ -23,6 +23,6 @@ export function isLink(path: string): boolean {
 export function fileProblem(error: unknown): string {
   if (error instanceof Deno.errors.NotFound) return "there is no such file";
   if (error instanceof Deno.errors.PermissionDenied) return "permission denied";
-  if (error instanceof Deno.errors.IsADirectory) return "it is a folder";
+  if (error instanceof Deno.errors.IsADirectory) return "it is a directory";
   return (error as Error).message.replace(/ \(os error \d+\).*$/, "");
 }

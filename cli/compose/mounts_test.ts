@@ -271,6 +271,6 @@ Deno.test("folders of the node are pinned for their writers and readers, unless 
   );
   assert.match(
     await errorOf("services: {web: {image: x, x-hypercore: {shared_folders: [/mnt]}}}"),
-    /the service mounts no folder "\/mnt" of its node/,
+    /the service mounts no directory "\/mnt" of its node/,
   );
 });

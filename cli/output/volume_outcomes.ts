@@ -25,7 +25,7 @@ export function volumesJson(volumes: readonly VolumeOutcome[]) {
 function lineOf(volume: VolumeOutcome, all: readonly VolumeOutcome[]): string {
   const { name, node, deleted, reason, coveredFolder } = volume;
   if (deleted) return `deleted volume ${name} on ${node}`;
-  if (coveredFolder) return `kept the covered folder ${coveredFolder} with its files`;
+  if (coveredFolder) return `kept the managed directory ${coveredFolder} with its files`;
   return `kept volume ${name} on ${node}${reason && ` (${reason})`}; to delete it: ${
     removeCommand(volume, all)
   }`;

@@ -117,7 +117,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     assert.match(copied.err, new RegExp(`^as of ${at}, from the backup on n[23]\n$`));
     assert.equal(await Deno.readTextFile(`${dir}/text`), "one");
     const refusals: [string, string, RegExp][] = [
-      ["latest", `${FILES}:/text`, /text" exists, and a copy from a backup replaces nothing/],
+      ["latest", `${FILES}:/text`, /text" exists, and a copy from a backup does not overwrite it/],
       ["latest", `${FILES}:/other`, /"shop_files:\/other" from the backup of \S+ it has no such file/],
       ["latest", "shop/web:/etc/hosts", /it is in none; shop\/web has volumes at \/files/],
       ["latest", "web:/files/other", /no workload or volume has this name/],

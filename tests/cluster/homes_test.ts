@@ -164,7 +164,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
 
   await step("neither the home nor its volume can be removed, also after down", async () => {
     const said = await cli("down", { at: "third" });
-    assert.match(said, /^kept the covered folder \S+third with its files$/m);
+    assert.match(said, /^kept the managed directory \S+third with its files$/m);
     assert.deepEqual(said.match(/volume remove .*/g), ["volume remove blog_cache"]);
     assert.match(await cli(`volume remove ${dir}/third`, { code: 1 }), /--to-docker/);
     assert.match(await cli("node remove n1 --yes", { code: 1 }), /blog has \S+third covered/);

@@ -49,14 +49,17 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
     );
     await cli(holder, `volume remove ${kept}`);
     assert.match(await cli(holder, "volume list"), /restored as of.*writes need 2\): n. in sync, n. in sync/);
-    assert.match(await cli(holder, "volume list"), /has the two-trip path: its copies are in memory/);
+    assert.match(
+      await cli(holder, "volume list"),
+      /has the two-trip path, with slower mirrored writes: its copies are in memory/,
+    );
   });
 
   await t.step("it is raised only with enough copies", async () => {
     assert.match(await set(3), /exceeds its number of copies/);
     await set(1);
     assert.match((await shop.deploy()).join(), /stays 1, because it was lowered/);
-    assert.equal(await set(2), `${VOLUME} `);
+    assert.equal(await set(2), `${VOLUME} Applied the settings to the volume "${VOLUME}". `);
   });
 
   await t.step("without its mirror it confirms nothing, and says why", async () => {

@@ -406,7 +406,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     assert.equal(mounted(), "~/marker");
     link("3.pem");
     Deno.removeSync(`${dir}/tls/certs/3.pem`);
-    await refused("restart", /now leads to ~\/tls\/certs\/3.pem. That does not exist/, tls);
+    await refused("restart", /now leads to ~\/tls\/certs\/3.pem. The new target does not exist/, tls);
     await cli("down", tls);
   });
 

@@ -89,7 +89,7 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
     const { Service, State, Health } = JSON.parse(await ok("ps --format json db"));
     assert.deepEqual([Service, State, Health], ["db", "running", "healthy"]);
     assert.match((await cli("rm")).err, /no terminal to ask; --force/);
-    assert.match(await ok("rm -f"), /db has not stopped, so it stays/);
+    assert.match(await ok("rm -f"), /db is not stopped, so it was not removed/);
     assert.equal(await ok("ps -a --services web db"), "db\n");
     assert(
       !(await ok(`--project-directory ${cwd} --ansi never up`, { cwd: "/", terminal: true })).includes(

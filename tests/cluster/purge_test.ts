@@ -85,7 +85,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
       await run("remove --purge --yes wiki");
       await run("remove --purge --yes shop");
       assert.deepEqual(await volumeNames(), ["shop_external"]);
-      assert.match(await run("remove --purge shop"), /^There is nothing to delete/);
+      assert.match(await run("remove --purge shop"), /^Nothing was deleted: the cluster has no application/);
       assert.deepEqual(
         n2.running.records.list("").map(({ key }) => key).filter((key) => /wiki|^folder/.test(key)),
         [],

@@ -217,7 +217,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
       await cli("up --yes");
     }
     renew("second");
-    assert.match(await cli("restart --yes"), /^warning: pool keeps its copy of the former ~\/live.pem;/m);
+    assert.match(await cli("restart --yes"), /^warning: pool keeps its old copy of ~\/live.pem;/m);
     assert.match(await cli("up --dry-run"), /^= web +keep$/m);
     await cli("rollback certs");
     await until("it is rolled back", () => placed("certs-web").join() === "n1 ~/second.pem");

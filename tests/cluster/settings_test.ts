@@ -126,10 +126,13 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     assert.match(await finding(), /: --hsts on n3$/);
     assert.equal(await ok(n1, "settings set hsts 60m"), "hsts is 1h\n");
     assert.equal(await finding(), undefined);
-    assert.match(await ok(n1, "settings set hsts 365d"), /^warning: the agent's own --hsts wins on n3;/);
+    assert.match(
+      await ok(n1, "settings set hsts 365d"),
+      /^warning: the agent's own --hsts overrides this setting on n3;/,
+    );
     assert.deepEqual([sites("n2").hstsSeconds, sites("n3").hstsSeconds], [365 * 86_400, 3_600]);
     assert.match(await finding(), /: --hsts on n3$/);
-    assert.match(await ok(n2, "settings"), /^hsts +365d +another value by a flag on n3$/m);
+    assert.match(await ok(n2, "settings"), /^hsts +365d +overridden by an agent flag on n3$/m);
   });
 
   await t.step("a wrong value, a path of a machine and a lower role change nothing", async () => {
@@ -200,7 +203,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
       trustedProxies: "unknown",
     });
     assert.match(await ok(n3, "certificates"), /not renewed: the setting acme is quarantined/);
-    assert.match(await ok(n3, "settings"), /^hsts +365d +suspended/m);
+    assert.match(await ok(n3, "settings"), /^hsts +365d +quarantined/m);
   });
 
   await t.step("a recovery keeps the new cluster's settings, and the others stay suspended", async () => {

@@ -81,7 +81,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     const store = new CoverStore(dataDir);
     using _lock = await store.lock(store.idOf(cwd));
     await shell('umount "$1"; umount "$1"', cwd);
-    assert.match(await cli("up --yes", 1), /Cannot read the covered folder/);
+    assert.match(await cli("up --yes", 1), /Cannot read the managed directory/);
     assert.match(await cli("ps db"), /hidden/);
     await cli("down --volumes");
   });

@@ -54,7 +54,7 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
     fact.startsWith("data /declared/") &&
     steps.findLast(({ command }) => command?.startsWith("down"))?.command === "down",
 }, {
-  note: "files of the project are sent as copies",
+  note: "files of the project are uploaded as copies",
   covers({ service, fact, docker, hypercore }, steps) {
     const mounts = `${keysOf(steps, service).volumes}`.replaceAll("$NODE", "../node").split(",");
     const sources = mounts.filter((mount) => mount.endsWith(":ro")).map((mount) =>

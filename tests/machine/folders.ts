@@ -137,7 +137,7 @@ Deno.test(`jobs on Debian ${SUITE} see the current files of a covered folder, or
     await restart(machine, "off");
     assert.deepEqual(await seenUntil(machine, "error"), ["error"]);
     assert.equal(await machine.run("systemctl is-system-running --wait"), "running");
-    const complaints = /.*(Failed unmounting|ordering cycle|hypercore.*timed out|is bare).*/gi;
+    const complaints = /.*(Failed unmounting|ordering cycle|hypercore.*timed out|cannot block access).*/gi;
     assert.deepEqual((await machine.run("journalctl")).match(complaints), null);
   });
 

@@ -51,7 +51,7 @@ export async function assertPath(machine: Machine, via: LiveAgent): Promise<void
     "a path is reported",
     async () => /has the [\w-]+ path.*/.exec(await via.ok("volume", "list")),
   );
-  assert.match(reported[0], new RegExp(`has the ${path} path: .*QEMU`));
+  assert.match(reported[0], new RegExp(`has the ${path} path(, with slower mirrored writes)?: .*QEMU`));
   const settings = await machine.run(`cd /sys/dev/block/$(mountpoint --fs-devno ${MOUNT})
     cat loop/dio queue/nr_requests queue/max_sectors_kb; grep -o '\\[.*\\]' queue/scheduler`);
   assert.deepEqual(settings.split("\n"), [1, requests, requestKib, "[none]"].map(String));

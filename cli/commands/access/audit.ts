@@ -39,7 +39,9 @@ export async function audit(
   if (answer.truncated) await io.err("hypercore: there are older entries; --tail shows more\n");
   const missing = Object.entries(answer.missing);
   for (const [node, reason] of missing) {
-    await io.err(`hypercore: the entries of ${printable(node)} are missing: ${printable(reason)}\n`);
+    await io.err(
+      `hypercore: the entries of node ${printable(node)} could not be read: ${printable(reason)}\n`,
+    );
   }
   return missing.length === 0 ? exitCode.ok : exitCode.failed;
 }

@@ -44,6 +44,6 @@ Deno.test("audit prints entries and fails if those of a node are missing", async
     count: 3,
   });
   assert.equal(json.code, 1);
-  assert.match(json.err, /the entries of n3 are missing: it is unreachable/);
+  assert.match(json.err, /the entries of node n3 could not be read: it is unreachable/);
   assert.equal(requests[1].sinceMs, 0n);
 });

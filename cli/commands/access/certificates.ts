@@ -54,7 +54,9 @@ export async function certificatesReplaceKey(
     .catch(api.failure("Cannot replace the ACME account key"));
   const text = refusal === ""
     ? `replaced the key of ${printable(account)}`
-    : `created ${printable(account)}, because the authority refuses the old key: ${printable(refusal)}`;
+    : `created ${printable(account)}, because the certificate authority rejects the old key: ${
+      printable(refusal)
+    }`;
   await io.out(`${options.json ? JSON.stringify({ account, refusal }) : text}\n`);
   return exitCode.ok;
 }

@@ -39,7 +39,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   Deno.env.delete("NOTIFY_SOCKET");
   const proxy = checkedProxy(io.environment());
   if (proxy !== undefined) {
-    log.info("requests to the outside go through a proxy", { proxy: proxyName(proxy) });
+    log.info("outbound requests go through an HTTP proxy", { proxy: proxyName(proxy) });
   }
   applyProxySettings();
   trustMachineAuthorities();
@@ -75,7 +75,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       signal: stopping.signal,
       log,
       version: versionInfo().version,
-      onJoinWarnings: (texts) => warning = `${WARNING}at the join, ${texts.join("; and ")}`,
+      onJoinWarnings: (texts) => warning = `${WARNING}while joining the cluster, ${texts.join("; and ")}`,
       onRuntimeResult: (failure) => void setStatus(failure ?? warning),
       async onReady() {
         await notifying; // `install` reads the status as soon as the service has started
@@ -139,7 +139,9 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
     coversHome(dataDir),
     `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`,
   );
-  for (const problem of problems) await io.err(`a covered folder is bare: ${problem}\n`);
+  for (const problem of problems) {
+    await io.err(`cannot block access to a managed directory until its volume is mounted: ${problem}\n`);
+  }
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
@@ -150,9 +152,11 @@ export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise
     await checkDataFormat(dataDir);
     for await (const line of releaseCovers(coversHome(dataDir))) await io.out(`${line}\n`);
   } catch (cause) {
-    throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
+    throw new CommandError(`Cannot release the managed directories: ${reasonOf(cause)}`, exitCode.failed, {
+      cause,
+    });
   }
-  await io.out("no folder is covered on this node\n");
+  await io.out("this node has no managed directories\n");
   return exitCode.ok;
 }
 
@@ -234,7 +238,7 @@ function disableCoreDumps(): void {
     throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
   }
   const result = libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
-  if (result !== 0) throw new Error("Cannot disable core dumps: the kernel refuses it");
+  if (result !== 0) throw new Error("Cannot disable core dumps: the kernel rejects the request");
 }
 
 function hasCapability(bit: bigint): boolean {

@@ -68,7 +68,10 @@ Deno.test("floating addresses are spelled alike, and must fit the other flags", 
   assert.throws(() => entryOf("10.0.0.100/24"), /not an IP address without a prefix length/);
   assert.throws(() => entryOf("224.0.0.1"), /not an address of a LAN/);
   assert.throws(() => entryOf("10.0.0.100", "--proxy-bind-addr", "10.0.0.1"), /would not listen/);
-  assert.throws(() => entryOf("10.0.0.100", "--advertise-addr", "10.0.0.100"), /no other flag can have it/);
+  assert.throws(
+    () => entryOf("10.0.0.100", "--advertise-addr", "10.0.0.100"),
+    /cannot be used in another flag/,
+  );
   const nine = Array.from({ length: 9 }, (_, at) => `10.0.0.${at + 1}`).join(" --floating-address ");
   assert.throws(() => entryOf(...nine.split(" ")), /at most 8 addresses/);
 });

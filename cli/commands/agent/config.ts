@@ -115,7 +115,7 @@ function checkFloatingAddresses(options: AgentOptions): void {
       )
     ) {
       throw new UsageError(
-        `--floating-address: ${address} moves between nodes, so no other flag can have it`,
+        `--floating-address: ${address} moves between nodes, so it cannot be used in another flag`,
       );
     }
   }

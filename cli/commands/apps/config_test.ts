@@ -60,7 +60,7 @@ Deno.test("config prints a project without an agent", async (t) => {
     assert.deepEqual([name, services.a], ["shop", { image: "a:2", build: { context: `${folder}/db` } }]);
     assert.match(
       (await runCli(["--project-directory", "none", "down"], { cwd: folder })).err,
-      /there is no folder/,
+      /there is no directory/,
     );
   });
   await t.step("or only its mistakes", async () => {

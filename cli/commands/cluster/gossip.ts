@@ -116,8 +116,8 @@ export async function reachability(options: Options, io: Io): Promise<number> {
   if (options.json) {
     await io.out(`${JSON.stringify({ members, acked, missing }, null, 2)}\n`);
   } else {
-    await io.out(`${acked.length} of ${members} live members answered\n`);
-    for (const name of missing) await io.out(`no answer: ${name}\n`);
+    await io.out(`${acked.length} of ${members} live members responded\n`);
+    for (const name of missing) await io.out(`no response: ${name}\n`);
   }
   return missing.length === 0 ? exitCode.ok : exitCode.failed;
 }

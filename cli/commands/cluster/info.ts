@@ -84,7 +84,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
 
 /** Describes when this node reschedules workloads of failed nodes, with the reason if it does not. */
 function respawnText({ rule, members, alive }: { rule: string; members: number; alive: number }): string {
-  if (rule === "any") return "also without a majority";
+  if (rule === "any") return "even without a majority of the members";
   if (members === 2) {
     return "never with two members, because one survivor is not a majority, unless --respawn-quorum is any";
   }

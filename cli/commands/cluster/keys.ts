@@ -68,12 +68,12 @@ export async function keys(
         answer.keys.map((each) => [each.key, `${each.nodes}/${members}`, `${each.primaryOn}/${members}`]),
       ));
     }
-    await io.out(`${answers} of ${members} members answered\n`);
+    await io.out(`${answers} of ${members} members responded\n`);
   }
   const failed = Object.entries(errors);
   if (failed.length === 0 && (operation === "show" || answers >= members)) return exitCode.ok;
   const reasons = failed.map(([node, reason]) => `${node}: ${reason}`);
-  if (answers < members) reasons.push(`${members - answers} gave no answer`);
+  if (answers < members) reasons.push(`${members - answers} did not respond`);
   const advice = operation === "rotate"
     ? `; stopped at "${step}", and all nodes can still communicate; fix the failing nodes, then run: hypercore gossip keys rotate ${
       answer.keys[0]?.key

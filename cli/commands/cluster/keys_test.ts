@@ -38,7 +38,7 @@ Deno.test("keys rotate replaces the key on all members", async () => {
     await using api = await admin(a);
     const given = await runCli(["gossip", "keys", "rotate", FRESH.toBase64(), "--api", api.address]);
     assert.equal(given.code, 0, given.err);
-    assert.equal(given.out, `new key ${FRESH.toBase64()}\n2 of 2 members answered\n`);
+    assert.equal(given.out, `new key ${FRESH.toBase64()}\n2 of 2 members responded\n`);
     assert.deepEqual([a.keys, b.keys], [[FRESH], [FRESH]]);
     const made = await runCli(["gossip", "keys", "rotate", "--json", "--api", api.address]);
     const { keys, step } = JSON.parse(made.out);
@@ -89,7 +89,7 @@ Deno.test("keys rotate reports where it stopped and how to resume", async () => 
   const { code, err } = await runCli(["gossip", "keys", "rotate", FRESH.toBase64(), "--api", api.address]);
   assert.equal(code, 1);
   assert(err.includes(
-    `Cannot rotate the key everywhere: 1 gave no answer; stopped at "install", and all nodes can still communicate; fix the failing nodes, ` +
+    `Cannot rotate the key everywhere: 1 did not respond; stopped at "install", and all nodes can still communicate; fix the failing nodes, ` +
       `then run: hypercore gossip keys rotate ${FRESH.toBase64()}`,
   ));
 });
@@ -151,15 +151,15 @@ Deno.test("members revoke prints what the node wrote and could read, and whom it
   assert.equal(code, 0, err);
   assert.deepEqual(out.split("\n"), [
     "revoked id-3; the other members have new keys",
-    "it added these members; revoke any that you do not recognize:",
+    "the revoked node added these members; revoke any that you do not recognize:",
     "  id-5 n5?",
-    'it made these changes, which are suspended until you run "hypercore node confirm n3":',
+    'the revoked node made these changes, which are quarantined until you run "hypercore node confirm n3":',
     "  api-token/ci: role admin?",
-    "it made these changes, which stay in force; check them:",
+    "the revoked node made these changes, which stay in force; check them:",
     "  app/shop",
-    "its workloads can start elsewhere; stop any that you do not recognize:",
+    "the revoked node's workloads can start on other nodes; stop any that you do not recognize:",
     "  web",
-    "it could read these secrets; replace them:",
+    "the revoked node could read these secrets; replace them:",
     "  secret/x: hypercore secret set x",
     "",
   ]);

@@ -86,7 +86,7 @@ function tunnelText({ tunnel }: Member): string {
   if (tunnel === undefined) return "";
   const { status, kind, mtu, port, reason } = tunnel;
   if (status === "up") return `${kind}, MTU ${mtu}`;
-  if (status === "silent") return `no answer on ${port}/udp`;
+  if (status === "silent") return `no response on ${port}/udp`;
   return status === "unusable" ? `none: ${reason}` : "not probed";
 }
 
@@ -124,20 +124,28 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
     await io.out([
       `revoked ${nodeId}; the other members have new keys\n`,
       section(
-        "it added these members; revoke any that you do not recognize",
+        "the revoked node added these members; revoke any that you do not recognize",
         enrolled.map(({ id, name }) => `${id} ${name}`),
       ),
-      section(`it made these changes, which are suspended until you run ${confirm}`, written(true)),
-      section("it made these changes, which stay in force; check them", written(false)),
-      section("its workloads can start elsewhere; stop any that you do not recognize", workloads),
       section(
-        "it could read these secrets; replace them",
+        `the revoked node made these changes, which are quarantined until you run ${confirm}`,
+        written(true),
+      ),
+      section("the revoked node made these changes, which stay in force; check them", written(false)),
+      section(
+        "the revoked node's workloads can start on other nodes; stop any that you do not recognize",
+        workloads,
+      ),
+      section(
+        "the revoked node could read these secrets; replace them",
         exposed.map(({ subject, remedy }) => `${subject}: ${remedy}`),
       ),
     ].join(""));
   }
   if (missing.length === 0) return exitCode.ok;
-  throw new CommandError(`${missing.join(", ")} did not get the new keys; they ask for them when they can`);
+  throw new CommandError(
+    `${missing.join(", ")} did not get the new keys; each node fetches the keys when it is reachable again`,
+  );
 }
 
 /** Runs `hypercore members review [NODE]`. Lists what revoked nodes wrote, and nobody has confirmed. */
@@ -147,7 +155,7 @@ export async function review(node: string | undefined, options: Options, io: Io)
     .catch(api.failure("Cannot list what revoked nodes wrote"));
   const rows = unconfirmed.map((
     { node, subject, suspended, detail },
-  ) => [node, subject, suspended ? "suspended" : "in force", detail]);
+  ) => [node, subject, suspended ? "quarantined" : "in force", detail]);
   await io.out(options.json ? json(unconfirmed) : formatTable(["NODE", "SUBJECT", "STATE", "DETAIL"], rows));
   return exitCode.ok;
 }

@@ -101,12 +101,12 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   const { id, address } = created;
   cleanup.defer(async () =>
     void await cluster.removeJoinToken({ id }).catch((error) =>
-      io.err(`warning: the join token ${id} remains: ${reasonOf(error)}\n`)
+      io.err(`warning: the join token ${id} could not be removed: ${reasonOf(error)}\n`)
     )
   );
   if (isLoopback(parseHostPort(address).host)) {
     throw new Error(
-      `no other machine reaches the cluster at ${address}; change --cluster-bind-addr of its agent`,
+      `other machines cannot reach the cluster at ${address}; change --cluster-bind-addr of its agent`,
     );
   }
   const dir = cleanup.use(await makeUploadFolder(login, { io, signal, machine: "that machine" })).path;

@@ -40,7 +40,9 @@ export async function entryFlagsForNode(
     return `${flags} --entry-command ${file}`;
   }
   await io.err(
-    `warning: the new node has no ${printable(entryCommand)}, so the entry command leads no clients to it; ` +
+    `warning: the new node has no ${
+      printable(entryCommand)
+    }, so it cannot run the --entry-command that directs clients to it; ` +
       `copy the program there, and run "hypercore install --entry-command ${
         printable(entryCommand)
       }" there\n`,

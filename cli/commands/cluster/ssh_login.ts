@@ -136,7 +136,11 @@ export async function makeUploadFolder(
     path,
     async [Symbol.asyncDispose]() {
       await login.run(`rm -rf ${path}`).catch((error) =>
-        io.err(`warning: the folder ${path} remains on ${machine}: ${reasonOf(error)}\n`)
+        io.err(
+          `warning: the temporary directory ${path} could not be removed from ${machine}: ${
+            reasonOf(error)
+          }\n`,
+        )
       );
     },
   };

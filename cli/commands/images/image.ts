@@ -32,7 +32,7 @@ export async function imagePull(given: string, options: ImageOptions, io: Io): P
     await view.clear();
   }
   if (image === undefined) {
-    throw new CommandError(`Cannot pull "${imageRef}": the agent's answer has no image`);
+    throw new CommandError(`Cannot pull "${imageRef}": the agent's response contains no image`);
   }
   await io.out(options.json ? `${JSON.stringify(imageJson(image))}\n` : `${image.name} ${image.digest}\n`);
   return exitCode.ok;

@@ -67,14 +67,14 @@ function unmountedDisk(dataDir: string, machine: Machine): string | undefined {
 
 function changeProblem(path: string, present: string): string | undefined {
   if (existsSync(`${present}/${FORMAT_FILE}`)) {
-    return `this node has its keys and volumes in ${present}, and would start without them. Take its data away with ` +
+    return `this node has its keys and volumes in ${present}, and would start without them. Move its data off this node with ` +
       `"hypercore node remove" or "down --to-docker"; then stop its agent, ${RELEASE_FOLDERS}, and delete that directory`;
   }
   if (!statOf(dirname(path))?.isDirectory) {
-    return `there is no folder ${dirname(path)}; mount its disk, or create it`;
+    return `there is no directory ${dirname(path)}; mount its disk, or create it`;
   }
   if (!existsSync(path) || existsSync(`${path}/${FORMAT_FILE}`)) return undefined;
-  if (!statOf(path)!.isDirectory) return "it is no folder; name a new or empty one";
+  if (!statOf(path)!.isDirectory) return "it is not a directory; choose a new or empty one";
   if (readdirSync(path).every((name) => HARMLESS.includes(name))) return undefined;
-  return `it has other files, which the agent might delete; name a new folder, such as ${path}/hypercore`;
+  return `it contains other files, which the agent might delete; choose a new directory, such as ${path}/hypercore`;
 }

@@ -23,9 +23,9 @@ Deno.test("install puts the data on a second disk, and nothing works below it", 
 
   await step("a missing disk and a folder with other files are refused", async () => {
     assert.match(await install("--data-dir=/large-disk/node"), /run "mount \/large-disk"/);
-    assert.match(await install("--data-dir=/typo/node"), /there is no folder/);
+    assert.match(await install("--data-dir=/typo/node"), /there is no directory/);
     await sh("mount --bind device large-disk");
-    assert.match(await install("--data-dir=/large-disk"), /it has other files/);
+    assert.match(await install("--data-dir=/large-disk"), /it contains other files/);
     assert.equal(await sh("ls etc"), "fstab");
   });
 

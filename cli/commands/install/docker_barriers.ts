@@ -11,7 +11,7 @@ import { LABEL, unblockCommands } from "../apps/docker/network_barrier.ts";
 export async function checkDockerBarriers({ force }: { force?: true }, io: Io): Promise<void> {
   const advise = (state: string, application: string) =>
     io.err(formatLines([
-      `warning: ${state}. Once it no longer runs in the cluster, these commands in its folder start it in Docker, with the volumes and images of the day on which it moved in:`,
+      `warning: ${state}. Once it no longer runs in the cluster, these commands in its project directory start it in Docker, with the volumes and images as they were when it was migrated from Docker:`,
       ...unblockCommands(application).map((command) => `  ${command}`),
     ]));
   const blocked =
@@ -23,7 +23,7 @@ export async function checkDockerBarriers({ force }: { force?: true }, io: Io): 
       `Cannot uninstall: Docker could no longer start ${
         printable(blocked.join(", "), Infinity)
       }; first run ` +
-        '"hypercore down --to-docker" in each project\'s folder, or add --force if Docker does not need their present data',
+        '"hypercore down --to-docker" in each project directory, or add --force if Docker does not need their current data',
     );
   }
   for (const application of blocked) await advise(`${application} stays blocked in Docker`, application);

@@ -41,7 +41,7 @@ export async function checkReadsData(
 }
 
 async function askVersion(path: string, shown: string): Promise<Partial<VersionInfo>> {
-  let reason = 'it does not answer to "version --json"';
+  let reason = 'it does not respond to "version --json" as Hypercore does';
   using deadline = new AbortScope([], { timeoutMs: START_TIMEOUT_MS });
   const { signal } = deadline;
   try {
@@ -143,7 +143,7 @@ export function ownExecutable(io: Pick<Io, "env">, build: string): string {
   const path = io.env("HYPERCORE_EXECUTABLE");
   if (path !== undefined) return Deno.realPathSync(path);
   throw new CommandError(
-    'Cannot install from a checkout: run "make build", or name an executable with --binary',
+    'Cannot install from a source checkout: run "make build", or name an executable with --binary',
   );
 }
 

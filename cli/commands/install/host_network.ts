@@ -64,7 +64,7 @@ async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSetti
     const { interfaces, ...rules } = await firewall();
     blocks = blocksOf(rules, { interfaces, ports, peers: [], remoteWorkloads: [], nameServers: [] });
   } catch (error) {
-    return [`cannot tell whether a firewall is in the way: ${reasonOf(error)}`];
+    return [`cannot tell whether a firewall blocks the cluster's traffic: ${reasonOf(error)}`];
   }
   // The agent adds rules for its workloads to these chains of iptables itself.
   const isOpened = ({ tool, table, hook, opening }: Block) =>
@@ -75,7 +75,7 @@ async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSetti
     adviceFor(sure.filter((block) => isForNodes(block) === forNodes)).flatMap((
       { where, what, rest, commands },
     ) => [
-      `the firewall is in the way${forNodes ? " of other nodes" : ""}: ${where} drops ${what}`,
+      `the firewall blocks required traffic${forNodes ? " from other nodes" : ""}: ${where} drops ${what}`,
       `  ${forNodes ? "for a cluster, " : ""}run these commands${rest && `, and ${rest}`}:`,
       ...commands.map((command) => `    ${command}`),
     ])

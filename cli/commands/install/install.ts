@@ -196,7 +196,7 @@ export async function uninstall(
     if (workloads > 0) {
       throw new CommandError(
         `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore node drain ${nodeName}" or stop them. ` +
-          "With --force they continue without an agent, its proxy and its name server",
+          "With --force they keep running, but without the agent, the proxy and the name server",
       );
     }
   }
@@ -263,7 +263,7 @@ function changedSettings(
     return wanted === present ? undefined : wanted;
   }
   throw new CommandError(
-    `Cannot join: "${Deno.hostname()}" is a node already; "hypercore node list" there shows its cluster. Only if that is the wrong one, ` +
+    `Cannot join: "${Deno.hostname()}" is a node already; "hypercore node list" there shows its cluster. If that is the wrong cluster, ` +
       `stop its workloads and its agent, ${RELEASE_FOLDERS}, and delete its ${dataDir}, which has its keys and volumes`,
   );
 }
@@ -287,7 +287,7 @@ export async function checkAgent(machine: Machine, io: Io): Promise<void> {
   const status = await agentStatus(machine);
   if (status.startsWith(WARNING)) await io.err(`${status}\n`);
   else if (status !== "") {
-    throw new CommandError(`the agent is installed and runs, but takes no workloads: ${status}`);
+    throw new CommandError(`the agent is installed and runs, but cannot run workloads: ${status}`);
   }
   if (!(await serviceState(machine))?.isActive) return;
   const failure = await machine.tryContainer?.(await readAgentSettings(reader(machine)), io).catch((error) =>

@@ -347,7 +347,7 @@ Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", as
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
   for (
-    const [binary, reason] of [["/bin/true", /does not answer/], ["/absent", /No such file/], [
+    const [binary, reason] of [["/bin/true", /does not respond/], ["/absent", /No such file/], [
       "/bin/false",
       /Cannot use/,
     ]] as const
@@ -503,7 +503,7 @@ Deno.test("missing programs are reported by their Debian packages", () => {
 Deno.test("install and upgrade fail if the agent cannot start containers", async () => {
   using machine = new FakeMachine();
   machine.status = "runc cannot start a container";
-  const expected = /installed and runs, but takes no workloads: runc cannot start a container$/;
+  const expected = /installed and runs, but cannot run workloads: runc cannot start a container$/;
   await assert.rejects(machine.run(install, { binary: machine.build("1.0") }), expected);
   await assert.rejects(machine.run(upgrade, { binary: machine.build("1.1") }), expected);
   machine.status = "";

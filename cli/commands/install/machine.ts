@@ -174,7 +174,9 @@ export async function restartOrRestore(machine: Machine, restore: () => Promise<
       throw new CommandError(`${reason}; the previous version cannot be restored: ${reasonOf(cause)}`);
     });
     await machine.systemctl(RESTART).catch((again) => {
-      throw new CommandError(`${reason}; the previous agent is back, but does not start: ${again.message}`);
+      throw new CommandError(
+        `${reason}; the previous version is restored, but does not start: ${again.message}`,
+      );
     });
     throw new CommandError(`${reason}; the previous agent runs again`);
   }
@@ -333,7 +335,7 @@ export async function removeTraces(
     await io.out(`remove ${name}\n`);
   }
   if (isInUse) {
-    const user = pid === undefined ? "workloads still run" : `an agent still runs (pid ${pid})`;
+    const user = pid === undefined ? "workloads are still running" : `an agent still runs (pid ${pid})`;
     await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
   }
   return isInUse || traces.length > 0;

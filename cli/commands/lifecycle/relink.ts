@@ -126,7 +126,7 @@ async function relinksOf(
   }
   for (const { path } of outdated) {
     const text =
-      `warning: ${service} keeps its copy of the former ${path}; "hypercore up" sends the present one`;
+      `warning: ${service} keeps its old copy of ${path}; "hypercore up" uploads the current files`;
     await io.err(`${printable(text, Infinity)}\n`);
   }
   return [...relinks.values()];
@@ -187,10 +187,12 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
     paths.some((each) => overlaps(each, path)) && !paths.every((each) => isWithin(each, path))
   );
   if (crossed) {
-    throw refuse(`That changes its use of the managed directory ${crossed.path}; run "hypercore up"`);
+    throw refuse(
+      `The new target changes how the service uses the managed directory ${crossed.path}; run "hypercore up"`,
+    );
   }
   if (lstatSync(realPath, { throwIfNoEntry: false }) === undefined) {
-    throw refuse("That does not exist; repair the link");
+    throw refuse("The new target does not exist; repair the link");
   }
 }
 

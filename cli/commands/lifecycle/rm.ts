@@ -36,7 +36,7 @@ export async function rm(given: readonly string[], options: RemoveOptions, io: I
 async function projectServices(options: RemoveOptions, io: Io): Promise<string[]> {
   const project = await findProject({ options, io });
   if (!project?.services.size) {
-    throw new UsageError("remove what? Give a name, or run this in a project's folder");
+    throw new UsageError("remove what? Give a name, or run this in a project directory");
   }
   await resolveApplication(undefined, { options, io }); // throws for a stranger's files
   return [...new Set(project.activeServices ?? project.services.values())].map((service) =>
@@ -61,7 +61,9 @@ async function removableServices(
       sourceRequest?.replica?.application === application && sourceRequest.replica.service === service;
     const replicas = workloads.filter(isOwn);
     if (!stop && replicas.some((each) => !["exited", "removing"].includes(composeState(each)))) {
-      await io.err(formatLines([`note: ${service} has not stopped, so it stays; --stop removes it too`]));
+      await io.err(
+        formatLines([`note: ${service} is not stopped, so it was not removed; --stop removes it too`]),
+      );
     } else if (replicas.length > 0) {
       removable.push({ application, service, mounts: replicas[0].sourceRequest!.mounts });
     }

@@ -25,7 +25,7 @@ export async function deleteProjectVolumes(
   const { options, io } = command;
   if (await outlineOfFiles(command) === undefined) {
     throw new UsageError(
-      `Cannot delete the volumes of "${application}": it is not deployed; run this in its folder, or use "hypercore volume remove"`,
+      `Cannot delete the volumes of "${application}": it is not deployed; run this in its project directory, or use "hypercore volume remove"`,
     );
   }
   const { readProject } = await import("../apps/read_project.ts");

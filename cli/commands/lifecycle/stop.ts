@@ -93,7 +93,7 @@ async function removePart(
     const names = staying.map(({ name }) => name).join(", ");
     await io.err(
       formatLines([
-        `note: other profiles or files still have ${names}; "hypercore -p ${application} down" removes everything`,
+        `note: ${names} stayed deployed, from other profiles or Compose files; "hypercore -p ${application} down" removes everything`,
       ]),
     );
   }

@@ -83,8 +83,8 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
 async function warnOfUnprotected({ unprotected }: OffsiteStatusResponse, io: Io): Promise<void> {
   for (const [application, all] of Map.groupBy(unprotected, ({ application }) => application)) {
     const paths = all.map(({ path }) => path);
-    const lack = `offsite backups lack ${paths.join(", ")} of ${application}`;
-    await io.err(formatLines([`warning: ${lack}; as root in its folder, ${howToSave(paths[0])}`]));
+    const lack = `offsite backups do not include ${paths.join(", ")} of ${application}`;
+    await io.err(formatLines([`warning: ${lack}; as root in its project directory, ${howToSave(paths[0])}`]));
   }
 }
 

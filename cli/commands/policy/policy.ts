@@ -51,7 +51,7 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
     return exitCode.ok;
   }
   if (policyId === "") {
-    await io.out("no policy: every node takes whatever it has room for\n");
+    await io.out("no policy: every node accepts any workload for which it has capacity\n");
     return exitCode.ok;
   }
   await io.out(`${name} (${mode}) ${policyId}\n`);

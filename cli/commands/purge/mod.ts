@@ -59,10 +59,10 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
     : [];
   const unfinished = [...problems, ...remaining, ...postponed];
   const result = unfinished.length > 0
-    ? `The application "${application}" is deleted only in part.`
+    ? `The application "${application}" is only partly deleted.`
     : hasWork
     ? `The application "${application}" is deleted.`
-    : `There is nothing to delete of an application "${application}".`;
+    : `Nothing was deleted: the cluster has no application "${application}", and no data of it.`;
   await io.out(formatLines([result, ...unfinished, ...new Set([...plan.kept, ...offsite])]));
   return unfinished.length > 0 ? exitCode.failed : exitCode.ok;
 }

@@ -30,8 +30,8 @@ export async function settingsList(options: Options, io: Io): Promise<number> {
     name,
     values.join(" "),
     [
-      suspended && 'suspended: set it again, or see "hypercore node review"',
-      differingNodes.length > 0 && `another value by a flag on ${nodesText(differingNodes)}`,
+      suspended && 'quarantined, because a revoked node set it: set it again, or see "hypercore node review"',
+      differingNodes.length > 0 && `overridden by an agent flag on ${nodesText(differingNodes)}`,
     ].filter(Boolean).join("; "),
   ]);
   await io.out(
@@ -64,7 +64,7 @@ export async function changeSetting(
   const { name, differingNodes } = setting!;
   if (differingNodes.length > 0) {
     await io.err(formatLines([
-      `warning: the agent's own --${name} wins on ${nodesText(differingNodes)}; ` +
+      `warning: the agent's own --${name} overrides this setting on ${nodesText(differingNodes)}; ` +
       `remove it there (${envName(name)} in /etc/default/hypercore), and restart the agent`,
     ]));
   }
@@ -72,7 +72,7 @@ export async function changeSetting(
     await io.err(formatLines([
       `warning: not confirmed by ${
         nodesText(pendingNodes)
-      }; a node applies the change once it is reachable and well`,
+      }; a node applies the change once it is reachable and healthy`,
     ]));
   }
   return { setting: setting!, pendingNodes };

@@ -96,7 +96,7 @@ function checkCluster(view: ClusterView): void {
   if (obstacles.length === 0) return;
   throw new CommandError(
     `${ACTION}: ${obstaclesText(obstacles)}; nothing was changed. "hypercore check" says what to do, ` +
-      'and "hypercore upgrade" without --all upgrades one node in any case',
+      'and "hypercore upgrade" without --all upgrades one node despite these problems',
   );
 }
 

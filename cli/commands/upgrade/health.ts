@@ -48,9 +48,9 @@ export function nodeObstacles(
   for (const { id, name } of expected) if (!live.some((each) => each.id === id)) add(name, "is unreachable");
   for (const { name, verified, conditions } of live) {
     if (!verified) add(name, "takes part in gossip, but is not known as a member");
-    if (conditions.length > 0) add(name, `has a fault of its ${printable(conditions.join(" and "))}`);
+    if (conditions.length > 0) add(name, `reports a problem with its ${printable(conditions.join(" and "))}`);
   }
-  for (const [name, reason] of Object.entries(missing)) add(name, `does not answer: ${printable(reason)}`);
+  for (const [name, reason] of Object.entries(missing)) add(name, `does not respond: ${printable(reason)}`);
   // A node that is cut off sees all the others as the faulty ones.
   const self = members.find(({ isSelf }) => isSelf)?.name ?? "";
   const isAlone = live.every(({ name }) => name === self || found.has(name));

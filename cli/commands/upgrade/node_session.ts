@@ -16,7 +16,7 @@ const MAX_MESSAGE = 1_000;
 export const SAVED = { executable: "previous", package: "previous.deb" } as const;
 
 /** Error of a node that somebody else upgrades just now. */
-export const BUSY = "another upgrade of this node is running; try again when it has ended";
+export const BUSY = "another upgrade of this node is running; try again when it has finished";
 
 /** Output of `node describe-installation`. */
 export interface Description {
@@ -135,11 +135,13 @@ export class NodeSession implements AsyncDisposable {
         const message = printable(words.join(" ").replace(/^hypercore: /, ""), MAX_MESSAGE);
         return {
           isOk: code === "0",
-          message: message || (code === "0" ? "" : `it has ended with ${printable(code)}`),
+          message: message || (code === "0" ? "" : `it exited with code ${printable(code)}`),
         };
       } catch (error) {
         if (signal.aborted || attempt === MAX_ATTEMPTS) throw error;
-        if (attempt === 1) await io.err(`lost contact with ${label}; asking again for its outcome\n`);
+        if (attempt === 1) {
+          await io.err(`lost contact with ${label}; reconnecting to get the result of its upgrade\n`);
+        }
         await io.sleep(RETRY_MS, signal);
       }
     }
@@ -175,5 +177,5 @@ function parseLike<T extends object>(example: T, line: string): T {
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
   }
-  throw new Error(`its hypercore has answered "${printable(line)}"`);
+  throw new Error(`hypercore on that machine printed the unexpected line "${printable(line)}"`);
 }

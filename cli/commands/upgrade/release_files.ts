@@ -30,7 +30,7 @@ export async function openRelease({ binary, sha256 }: { binary: string; sha256?:
   if (!await isDirectory(binary)) return { path: binary };
   if (sha256 !== undefined) {
     throw new UsageError(
-      `--sha256: "${binary}" is a folder; put a ${SUMS_FILE} that you trust into it instead`,
+      `--sha256: "${binary}" is a directory; put a ${SUMS_FILE} that you trust into it instead`,
     );
   }
   try {
@@ -57,13 +57,13 @@ export function chooseFiles({ path, names }: Release, needs: readonly Need[]): s
       new CommandError(`Cannot use "${path}": ${name} needs ${wanted}${reason}`);
     if (names === undefined) {
       if (fits(basename(path), isUniform ? cpu : undefined)) return path;
-      throw refusal("; give --binary a folder with the files of the release");
+      throw refusal("; give --binary a directory with the files of the release");
     }
     const found = names.filter((file) => fits(file)).sort();
     if (found.length === 1) return join(path, found[0]);
     throw refusal(
       found.length === 0
-        ? "; download it into that folder"
+        ? "; download it into that directory"
         : `, and there are ${found.join(" and ")}; keep only one`,
     );
   });

@@ -37,11 +37,11 @@ Deno.test("a folder must have exactly one file for each node", () => {
 
 Deno.test("a single file serves only nodes of one CPU and one kind", () => {
   assert.deepEqual(chooseFiles({ path: "new" }, [PI, PI]), ["new", "new"]);
-  assert.throws(() => chooseFiles({ path: "new" }, [PC, PI]), /give --binary a folder/);
+  assert.throws(() => chooseFiles({ path: "new" }, [PC, PI]), /give --binary a directory/);
   assert.throws(() => chooseFiles({ path: "new" }, [PI, { ...PI, isPackage: true }]), /needs the package/);
   assert.throws(() => chooseFiles({ path: "r/hypercore-linux-amd64" }, [PI]), /pi needs .*-linux-arm64/);
 });
 
 Deno.test("--sha256 is refused for a folder", async () => {
-  await assert.rejects(openRelease({ binary: ".", sha256: "0" }), /is a folder; put a SHA256SUMS/);
+  await assert.rejects(openRelease({ binary: ".", sha256: "0" }), /is a directory; put a SHA256SUMS/);
 });

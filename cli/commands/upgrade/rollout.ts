@@ -36,7 +36,9 @@ export class StopRequest implements Disposable {
   constructor(io: Pick<Io, "onSignal" | "err">) {
     const listener = () => {
       if (this.isRequested || this.current === undefined) this.#controller.abort();
-      else void io.err(`stopping after ${this.current}; press Ctrl-C again to leave it to itself\n`);
+      else {void io.err(
+          `stopping after ${this.current}; press Ctrl-C again to exit now, and let that node finish on its own\n`,
+        );}
       this.isRequested = true;
     };
     this.#removers = (["SIGINT", "SIGTERM"] as const).map((name) => io.onSignal(name, listener));
@@ -79,10 +81,10 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
     }
   } catch (cause) {
     const action = `Cannot upgrade ${stop.current === undefined ? "the cluster" : `"${stop.current}"`}`;
-    const left = stop.current === undefined ? "" : "; that node finishes by itself what it has begun";
+    const left = stop.current === undefined ? "" : "; that node finishes its upgrade on its own";
     throw new CommandError(
       `${action}: ${stop.signal.aborted ? `interrupted${left}` : reasonOf(cause)}. ` +
-        `${upgraded} of ${members.length} nodes are upgraded, and the same command continues`,
+        `${upgraded} of ${members.length} nodes are upgraded, and running the same command again upgrades the rest`,
       stop.isRequested ? exitCode.interrupted : exitCode.failed,
       { cause },
     );
@@ -105,12 +107,12 @@ async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<
   const name = printable(member.name);
   await io.out(`upgrade ${name} from ${printable(description.version)}\n`);
   const { isOk, message } = await session.upgrade().catch((cause) => {
-    throw new Error(`${reasonOf(cause)}; that node finishes by itself what it has begun`, { cause });
+    throw new Error(`${reasonOf(cause)}; that node finishes its upgrade on its own`, { cause });
   });
   if (!isOk) throw new Error(message === BUSY ? message : `${message}; ${await restore(node)}`);
   if (message !== "") await io.err(`${name}: ${message}\n`);
   const obstacles = await untilWell(STABLE_MS, options);
-  if (obstacles.length === 0) await io.out(`${name} is upgraded and well\n`);
+  if (obstacles.length === 0) await io.out(`${name} is upgraded and healthy\n`);
   // While another node is at fault, a further restart would only add to the harm.
   if (!isCause(member.name, obstacles)) return obstacles;
   throw new Error(`after its upgrade, ${obstaclesText(obstacles)}; ${await restore(node)}`);
@@ -123,7 +125,7 @@ async function restore({ session, description }: ReachedNode): Promise<string> {
     message: reasonOf(error),
   }));
   const version = printable(description.version);
-  return isOk ? `it has ${version} as before` : `the return to ${version} has failed: ${message}`;
+  return isOk ? `it was rolled back to ${version}` : `the rollback to ${version} has failed: ${message}`;
 }
 
 /** Waits until the cluster has been well for `stableMs`. Returns the obstacles if that does not happen. */

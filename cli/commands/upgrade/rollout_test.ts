@@ -106,7 +106,7 @@ Deno.test("a node that is not well after its upgrade is restored, and is the las
   for (const fault of [...faults, { members: MEMBERS.toSpliced(1, 1) }]) {
     const cluster = new FakeCluster();
     cluster.faults = () => cluster.actions.has("upgrade n2") ? fault : undefined;
-    await assert.rejects(cluster.rollOut(), /"n2": after its upgrade, .*; it has 1.0 as before. 1 of 3/);
+    await assert.rejects(cluster.rollOut(), /"n2": after its upgrade, .*; it was rolled back to 1.0. 1 of 3/);
     assert.equal(cluster.order, "upgrade n1, upgrade n2, restore n2");
   }
 });
@@ -114,7 +114,7 @@ Deno.test("a node that is not well after its upgrade is restored, and is the las
 Deno.test("a node whose agent keeps crashing is restored", async () => {
   const cluster = new FakeCluster();
   cluster.faults = () => cluster.since("upgrade n2") % 5_000 === 0 ? down("n2") : undefined;
-  await assert.rejects(cluster.rollOut(), /n2 is unreachable; it has 1.0 as before/);
+  await assert.rejects(cluster.rollOut(), /n2 is unreachable; it was rolled back to 1.0/);
   assert.equal(cluster.since("upgrade n2"), NODE_TIMEOUT_MS);
 });
 
@@ -142,21 +142,30 @@ Deno.test("a node with converted data is not reported as restored", async () => 
   const cluster = new FakeCluster();
   cluster.outcomes["upgrade n1"] = () => ({ isOk: false, message: "no start" });
   cluster.outcomes["restore n1"] = () => ({ isOk: false, message: "it has format 3" });
-  await assert.rejects(cluster.rollOut(), /no start; the return to 1.0 has failed: it has format 3. 0 of 3/);
+  await assert.rejects(
+    cluster.rollOut(),
+    /no start; the rollback to 1.0 has failed: it has format 3. 0 of 3/,
+  );
 });
 
 Deno.test("a node that somebody else upgrades, or that cannot be asked, is left alone", async () => {
   for (const outcome of [() => ({ isOk: false, message: BUSY }), () => assert.fail("no route")]) {
     const cluster = new FakeCluster();
     cluster.outcomes["upgrade n1"] = outcome;
-    await assert.rejects(cluster.rollOut(), /another upgrade|no route; that node finishes by itself/);
+    await assert.rejects(
+      cluster.rollOut(),
+      /another upgrade|no route; that node finishes its upgrade on its own/,
+    );
     assert.equal(cluster.order, "upgrade n1");
   }
 });
 
 Deno.test("Ctrl-C ends the upgrade after the present node, and a second one at once", async () => {
   for (
-    const [presses, message] of [[1, /interrupted. 1 of 3/], [2, /finishes by itself.* 0 of 3/]] as const
+    const [presses, message] of [[1, /interrupted. 1 of 3/], [
+      2,
+      /finishes its upgrade on its own.* 0 of 3/,
+    ]] as const
   ) {
     const cluster = new FakeCluster();
     cluster.outcomes["upgrade n1"] = () => {

@@ -82,7 +82,11 @@ export async function volumeRemove(
   for (const each of given) {
     const isPath = !backups && /^[./]/.test(each);
     if (isPath && await (await import("./release_path.ts")).releaseDeadPath(each, { options, io })) {
-      await io.err(`${printable(each, Infinity)} is released; no volume was removed\n`);
+      await io.err(
+        `${
+          printable(each, Infinity)
+        } was a leftover of a managed directory, and is now released; no volume was removed\n`,
+      );
     } else names.add(await findVolume(each, { options, io }));
   }
   const api = connectApi(options, io);
@@ -250,7 +254,9 @@ async function read(api: Api, request: { name: string; sizes: boolean }, io: Io)
     .catch(api.failure("Cannot list volumes"));
   const missing = Object.entries(answer.missing);
   for (const [node, reason] of missing) {
-    await io.err(`hypercore: the volumes of ${printable(node)} are missing: ${printable(reason)}\n`);
+    await io.err(
+      `hypercore: the volumes of node ${printable(node)} could not be listed: ${printable(reason)}\n`,
+    );
   }
   return { ...answer, isComplete: missing.length === 0 };
 }
@@ -312,7 +318,11 @@ function copyLines(volumes: readonly Volume[]): string[] {
     ),
     ...mergeSentences(
       images.filter(({ dataPath }) => dataPath !== "")
-        .map(({ name, dataPath, dataPathReason }) => `${name} has the ${dataPath} path: ${dataPathReason}`),
+        .map(({ name, dataPath, dataPathReason }) =>
+          `${name} has the ${dataPath} path${
+            dataPath === "two-trip" ? ", with slower mirrored writes" : ""
+          }: ${dataPathReason}`
+        ),
     ),
     ...likeGroups(warnings, ({ name, text }) => withoutSubject(text, name)).map((same) => {
       const [{ name, text }] = same;

@@ -69,7 +69,10 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
   const list = await runCli(["volume", "list", ...at]);
   assert.match(list.out, /^pg +n1 +db +\/data +5m +in use$/m);
   assert.match(list.out, /^old +n2 +- +- +- +its node is unreachable$/m);
-  assert.deepEqual([list.code, list.err], [1, "hypercore: the volumes of n3 are missing: no answer\n"]);
+  assert.deepEqual([list.code, list.err], [
+    1,
+    "hypercore: the volumes of node n3 could not be listed: no answer\n",
+  ]);
   const { sizeBytes, usedBy } = JSON.parse((await runCli(["volume", "inspect", "pg", ...at])).out);
   assert.deepEqual([sizeBytes, usedBy], [7, "w1"]);
   assert.match((await runCli(["volume", "inspect", "no", ...at])).err, /Cannot find volume "no"/);

@@ -263,7 +263,7 @@ async function inWorkload(
 
 function taken(path: string): LocalError {
   return new LocalError(
-    `"${path}" exists, and a copy from a backup replaces nothing; give a new name as the target`,
+    `"${path}" exists, and a copy from a backup does not overwrite it; give a new name as the target`,
   );
 }
 

@@ -27,7 +27,7 @@ export async function inspect(
   const answer = await api.client(WorkloadService).inspect({ id })
     .catch(api.failure(`Cannot inspect "${id}"`));
   if (answer.workload === undefined) {
-    throw new CommandError(`Cannot inspect "${id}": the agent's answer is empty`);
+    throw new CommandError(`Cannot inspect "${id}": the agent's response is empty`);
   }
   const workload = workloadJson(answer.workload, answer.node?.name || answer.node?.id || "");
   // The restarts of a container say nothing of a failover or an update, after which it is another container.

@@ -119,7 +119,7 @@ Deno.test("info reports when workloads of failed nodes are rescheduled", async (
       3,
       /^respawn +only replicas, while more than half of the members can be reached$/m,
     ],
-    ["any", true, 2, 1, /^respawn +all workloads, also without a majority$/m],
+    ["any", true, 2, 1, /^respawn +all workloads, even without a majority of the members$/m],
     ["majority", true, 3, 2, /^respawn +all workloads, while more than half of the members can be reached$/m],
     ["majority", true, 4, 2, /^respawn +all workloads, paused: 2 of 4 members can be reached/m],
     [

@@ -126,7 +126,7 @@ export async function startWorkload(api: Api, request: SpawnMessage, io: Io): Pr
     await view.clear();
   }
   if (result === undefined) {
-    throw new CommandError(`Cannot spawn "${request.imageRef}": the agent's answer has no id`);
+    throw new CommandError(`Cannot spawn "${request.imageRef}": the agent's response contains no id`);
   }
   for (const warning of result.warnings) await warn(warning, io);
   return result;

@@ -38,7 +38,7 @@ export async function stats(
       const now = await read(api, ids, signal);
       const measured = compare(before, now);
       const missing = Object.entries(now.missing).map(([node, reason]) =>
-        `hypercore: the workloads of ${printable(node)} are missing: ${printable(reason)}\n`
+        `hypercore: the workloads of node ${printable(node)} could not be measured: ${printable(reason)}\n`
       );
       if (!isLive) {
         await io.out(options.json ? `${JSON.stringify(measured, null, 2)}\n` : table(measured, io));

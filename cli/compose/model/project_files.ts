@@ -25,7 +25,7 @@ export function findProjectFiles(
   { files, envFiles, environment, home, projectDirectory, cwd }: ComposeInput,
 ): ProjectFiles {
   if (projectDirectory && !statOf(projectDirectory)?.isDirectory) {
-    throw new UsageError(`--project-directory: there is no folder "${printable(projectDirectory)}"`);
+    throw new UsageError(`--project-directory: there is no directory "${printable(projectDirectory)}"`);
   }
   const start = projectDirectory || cwd;
   const found = files.length > 0

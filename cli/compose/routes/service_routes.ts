@@ -230,7 +230,7 @@ function checkRedirects(services: readonly ReadService[]): void {
     if (next !== rule) continue;
     throw invalid(
       entryOf(read.section, "x-hypercore")!,
-      `the redirect to ${location} leads to its own route again; give it a path with exact: true, or another target`,
+      `the redirect to ${location} would loop back to its own route; give it a path with exact: true, or another target`,
     );
   }
 }

@@ -321,7 +321,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
   },
   rollback_config(value, { project }) {
-    project.notes.detail(value, "it has no effect; a failed update returns to the earlier version by itself");
+    project.notes.detail(value, "it has no effect; a failed update is rolled back automatically");
   },
 };
 
@@ -355,7 +355,7 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
 /** Rejected keys, each with the reason. If they were ignored, the service would not work as its author expects. */
 const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
-  device_cgroup_rules: "rules for devices are not supported; list the devices or their folder in devices",
+  device_cgroup_rules: "rules for devices are not supported; list the devices or their directory in devices",
   domainname: "it is not supported; write the whole name in hostname, such as mail.example.org",
   label_file: "it is not supported; write the labels in labels",
   mac_address: NO_CHOICE_OF_INTERFACE,

@@ -49,7 +49,7 @@ export function completeNamespaces(draft: ServiceDraft): void {
       : "the service has no network";
     drop("ports", { fields: { ports: {}, publish: [], ownPorts: [], http2Ports: [] }, reason });
   } else if (!hasOwnNetwork(template)) {
-    const reason = "the service shares another service's network, and uses that one's setting";
+    const reason = "the service shares another service's network, and uses the other service's setting";
     drop("hostname", { fields: { hostname: "" }, reason });
     drop("dns", { fields: { dns: [] }, reason });
     drop("dns_search", { fields: { dnsSearch: [] }, reason });
@@ -95,7 +95,7 @@ function leaveToNode({ section, project: { notes }, template }: ServiceDraft): v
     template.mounts = template.mounts.filter((each) => each !== modules);
     notes.detail(
       entryOf(section, "volumes") ?? section,
-      `${modules.source} is not mounted after all, because it needs SYS_MODULE`,
+      `${modules.source} is not mounted, because it is useless without SYS_MODULE`,
     );
   }
   template.capAdd = capAdd;

@@ -129,7 +129,7 @@ function readFixedAddress(
   if (definition !== undefined && externalName(definition, key) !== undefined) {
     throw invalid(
       value,
-      `addresses cannot be chosen; remove it, and let other services use the name ${service.name}; for the LAN, ${INSTEAD_OF_OWN_ADDRESS}`,
+      `fixed IP addresses are not supported; remove this key, and let other services use the name ${service.name}; for the LAN, ${INSTEAD_OF_OWN_ADDRESS}`,
     );
   }
   project.notes.action(value, withoutFixedAddress(service.name));

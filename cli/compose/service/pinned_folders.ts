@@ -11,7 +11,7 @@ export function readSharedFolders(value: Value, { template }: ServiceDraft): voi
     const path = posix.resolve("/", textOf(item));
     const mounts = template.mounts.filter(({ type, source }) => type === "bind" && source === path);
     if (mounts.length === 0) {
-      throw invalid(item, `the service mounts no folder "${printable(textOf(item))}" of its node`);
+      throw invalid(item, `the service mounts no directory "${printable(textOf(item))}" of its node`);
     }
     for (const mount of mounts) mount.pinned = false;
   }
@@ -24,7 +24,7 @@ export function readExcludedFolders(value: Value, { template, service }: Service
     if (!template.mounts.some(({ type, source }) => type === "bind" && overlaps(source, path))) {
       throw invalid(
         item,
-        `the service mounts no folder of its node at, in or around "${printable(textOf(item))}"`,
+        `the service mounts no host path that is, contains or is inside "${printable(textOf(item))}"`,
       );
     }
     service.excludedFolders.push(path);
@@ -48,7 +48,7 @@ export function completeFolders({ section, project, template }: ServiceDraft): v
       `it has no effect: the service writes to ${
         printable(folder)
       }, so it stops first; if two versions may ` +
-        "write there at once, list the folder in x-hypercore.shared_folders",
+        "write there at once, list the directory in x-hypercore.shared_folders",
     );
   }
 }

@@ -110,7 +110,7 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
   const given = entryOf(definition, "name");
   const driver = entryOf(definition, "driver");
   if (driver !== undefined && !["", "local", "default"].includes(textOf(driver))) {
-    throw invalid(driver, "volumes are folders of the nodes; other drivers are not supported");
+    throw invalid(driver, "volumes are stored on the nodes' disks; other drivers are not supported");
   }
   const options = entryOf(definition, "driver_opts");
   if (

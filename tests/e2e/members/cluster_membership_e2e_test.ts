@@ -340,7 +340,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.equal(info.membersAlive, 3);
     assert.equal(info.clusterWorkloads, 1);
     assert.match(await n1.ok("gossip", "rtt", "n2", "n3"), /^n2 and n3: \d+\.\d{3} ms$/m);
-    assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 live members answered$/m);
+    assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 live members responded$/m);
     assert.match(await n2.ok("info"), /^gossip +10\.77\.0\.2:7946, encrypted$/m);
     assert.match(await n2.ok("members"), /^n2\* /m);
   });

@@ -36,7 +36,7 @@ export const steps: Steps = async (test, trust) => {
     await cluster.until("its tunnel leads nowhere", async () => !await hasTunnel());
     assert.match(
       printed,
-      /suspended until you run "hypercore node confirm members-n4":\n {2}api-token\/members-ci: role read/,
+      /quarantined until you run "hypercore node confirm members-n4":\n {2}api-token\/members-ci: role read/,
     );
     // Its proxy would wait for a new route.
     assert.doesNotMatch(
@@ -46,7 +46,7 @@ export const steps: Steps = async (test, trust) => {
     assert.notEqual((await n4.cli(["exec", neighbor, "true"])).code, 0);
     assert.match((await client.cli(n2, "info")).err, /quarantined, because a revoked node created it/);
     for (const agent of agents) assert.match(await agent.page(neighbor), /^Hello/);
-    assert.match(await n2.ok("members", "review"), /^members-n4 +api-token\/members-ci +suspended/m);
+    assert.match(await n2.ok("members", "review"), /^members-n4 +api-token\/members-ci +quarantined/m);
     await n1.ok("members", "confirm", n4.name);
     await cluster.until("its token is accepted again", isAccepted);
     await n1.ok("token", "remove", "members-ci");

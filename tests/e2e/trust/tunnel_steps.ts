@@ -90,7 +90,7 @@ export const steps: Steps = async (test, trust) => {
     {
       await using _ = await withRule(n2, "udp dport 7947 drop");
       await isChecked(/^Critical: Node n1: .* of n2: no answer on UDP port 7947/m);
-      assert.match(await n1.ok("members"), /^n2 .* no answer on 7947\/udp$/m);
+      assert.match(await n1.ok("members"), /^n2 .* no response on 7947\/udp$/m);
     }
     await isChecked(/^Detail: Node n1: its tunnel works: wireguard to n2\b.* n3, MTU 1420\.$/m);
     await isServed();

@@ -115,7 +115,10 @@ Deno.test("the folders of an application stay where they were", async (t) => {
   await step(t, "another node becomes the home, and the first releases its paths", async () => {
     await run(n2, "rmdir shop; hypercore checkout shop /srv/shop", "/srv");
     await until("the path fails", async () => FAILS.test(await user.run("ls /srv/shop")));
-    assert.match(await run(n1, "! hypercore -f shop/compose.yaml up", "/srv"), /no longer the home/);
+    assert.match(
+      await run(n1, "! hypercore -f shop/compose.yaml up", "/srv"),
+      /no longer the project directory/,
+    );
     await run(n1, "hypercore volume remove ./shop ./uploads; mkdir shop uploads", "/srv");
     assert.equal(await run(n2, "cat data/inner/rows /srv/uploads/a"), "edited\nedited\n");
   });

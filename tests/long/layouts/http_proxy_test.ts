@@ -134,7 +134,7 @@ Deno.test("a node reaches the outside through a proxy, and trusts its company's 
     const refused = await list(api, { HTTPS_PROXY: PROXY.replace("ann", "bob") });
     assert.match(
       refused.stderr,
-      /the proxy 10.6.0.2:3128 does not connect to it \(status 40[17]\); .* NO_PROXY/,
+      /the proxy 10.6.0.2:3128 cannot connect to that address \(status 40[17]\); .* NO_PROXY/,
     );
     assert.ok(!refused.stderr.includes(PASSWORD));
     await Deno.writeTextFile(`${dir}/apt.conf`, 'Dir::Etc::Parts "/nonexistent"; APT::Sandbox::User "root";');

@@ -108,7 +108,7 @@ Deno.test("one command upgrades three nodes under load, and no request fails", a
     const { err } = await upgrade(
       await nodes.release({ name: "useless", version: "2.0.0", package: "useless" }),
     );
-    assert.match(err, /Cannot upgrade "n2": .*takes no workloads.*; it has 1.0.0 \(test\) as before/);
+    assert.match(err, /Cannot upgrade "n2": .*cannot run workloads.*; it was rolled back to 1.0.0 \(test\)/);
     await assertState(["2.0.0", "1.0.0", "1.0.0"], ["n2", "n2"]);
   });
 
@@ -125,7 +125,7 @@ Deno.test("one command upgrades three nodes under load, and no request fails", a
     console.log(out);
     assert.match(
       out,
-      /stopping after n2[^]*n2 is upgraded and well[^]*interrupted. 2 of 3 nodes[^]*code 130/,
+      /stopping after n2[^]*n2 is upgraded and healthy[^]*interrupted. 2 of 3 nodes[^]*code 130/,
     );
     assert(!out.includes(PASSWORD));
     await assertState(["2.0.0", "2.0.0", "1.0.0"], ["n2"]);

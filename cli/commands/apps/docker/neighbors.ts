@@ -64,7 +64,7 @@ export function tiesOf(a: Containers, b: Containers): Tie[] {
 }
 
 export function tieText({ kind, name }: Tie): string {
-  return `the ${kind} ${name}`;
+  return `the ${kind === "folder" ? "directory" : kind} ${name}`;
 }
 
 /**
