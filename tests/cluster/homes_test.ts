@@ -78,7 +78,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     await n1.running.records.put(OFFSITE_SETTINGS, toBinary(OffsiteSettingsSchema, target), {
       isSecret: true,
     });
-    assert.match(await cli("offsite status", { code: 1 }), /lack \S+first\/data of blog/);
+    assert.match(await cli("offsite status", { code: 1 }), /do not include \S+first\/data of blog/);
     await cli("up -d --exclude-folder data", { at: "first" });
     await cli("offsite status");
     await cli("up -d --include-folder data", { at: "first" });
@@ -86,7 +86,10 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       `${dir}/wiki/compose.yaml`,
       `services: { web: { image: "wiki:1", ${HEALTH}, volumes: ["./pages:/pages"] } }`,
     );
-    assert.match(await cli("up -d", { at: "wiki", answer: "n\n" }), /lack \S+pages. Add --backup every=1h\?/);
+    assert.match(
+      await cli("up -d", { at: "wiki", answer: "n\n" }),
+      /do not include \S+pages. Add --backup every=1h\?/,
+    );
     await cli("down", { at: "wiki" });
     await cli("offsite remove");
   });

@@ -271,7 +271,7 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     for (const line of ["up", "up renew"]) await cli(line, tls);
     assert.match(
       await cli("up", { ...tls, ...refused }),
-      /add --mount-data web:\/live=keep to go on/,
+      /add --mount-data web:\/live=keep to keep using/,
     );
     for (const line of ["up --mount-data web:/live=keep", "up"]) await cli(line, tls);
     const mounts = node.running.cluster.core.replicas("tls").flatMap(({ workload }) =>

@@ -89,7 +89,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
     await shop.compose("up", "--detach", "db");
     assert.match(
       await cli(shop, MOVE, { code: 2, env: { TAG: "next" } }),
-      /it ran test\/db:stable, and .* name test\/db:next/,
+      /it ran test\/db:stable, but .* specify test\/db:next/,
     );
     await cli(shop, MOVE);
     assert.equal(await agent.ok("exec", "shop/old", ...READ), "15");

@@ -181,7 +181,10 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
       );
       assert.equal(await orders(fresh), "1 2 3");
       assert.match(await typed(fresh, "hypercore checkout notes /srv/notes"), /missing: \/srv\/notes\/data/);
-      await assert.rejects(typed(fresh, "cd /srv/notes; hypercore up -d --yes"), /data lacks the files/);
+      await assert.rejects(
+        typed(fresh, "cd /srv/notes; hypercore up -d --yes"),
+        /data does not have the files/,
+      );
       await typed(
         fresh,
         "cd /srv/notes; mkdir data; echo saved >data/note; hypercore up -d --mount-data app:/var/lib/postgresql/data=switch",
@@ -191,7 +194,10 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
 
   await chapter("on a single machine, --backup brings a plain project into offsite backups", async () => {
     const fresh = nodes[3];
-    await assert.rejects(typed(fresh, "hypercore backup offsite status"), /lack \/srv\/notes\/data of notes/);
+    await assert.rejects(
+      typed(fresh, "hypercore backup offsite status"),
+      /do not include \/srv\/notes\/data of notes/,
+    );
     await typed(
       fresh,
       "cd /srv/notes; hypercore up -d --yes --backup every=1h; hypercore backup offsite backup; hypercore backup offsite status",
