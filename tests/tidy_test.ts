@@ -313,7 +313,7 @@ Deno.test("no file contains marks of unfinished work or machine-specific text", 
 Deno.test("messages that advise a destructive command say what it destroys", () => {
   const advice =
     /["`](hypercore )?(volume remove|node lost|down [^"`]*--volumes)|--overwrite \$|empty ("\$|its data dir)/;
-  const consequence = /delet|discards|gives up|replace|lossText|ends the backups/;
+  const consequence = /delet|discards|gives up|replace|lossText/;
   // volume_outcomes.ts builds the command apart from its sentence.
   const silent = code.filter(({ path }) => !path.endsWith("/volume_outcomes.ts")).flatMap(
     ({ path, text }) => {

@@ -37,7 +37,7 @@ export function checkText(
       .map((each) => problemLines({ status: worstStatus([each]), findings: [each], effects: [] }))
     : shortened(problems, {
       keyOf: ({ status, findings: [{ topic }] }) => `${status} ${topic}`,
-      linesOf: problemLines,
+      linesOf: (each) => problemLines(each),
     });
   const last = isWhole
     ? [...notes, ...remarks.filter(({ isNote }) => !isNote)].flatMap((each) => remarkLines([each]))
@@ -48,6 +48,20 @@ export function checkText(
   if (!isWhole && remarks.length > notes.length) last.push("Add --all to see forecasts and details.");
   const paragraphs = problems.length === 0 && !isWhole ? [[...summary, ...last]] : [summary, ...blocks, last];
   return paragraphs.filter(({ length }) => length > 0).map((lines) => `${lines.join("\n")}\n`).join("\n");
+}
+
+/** Formats the answers to the three questions, and then each problem with its fix. Each of these paragraphs ends with an empty line. */
+export function situationText(
+  { answers, findings = [] }: { answers: readonly string[]; findings?: readonly Finding[] },
+): string {
+  const advice = `Run "hypercore check --all"`;
+  const problems = shortened(problemsOf(findings), {
+    keyOf: ({ status, findings: [{ topic }] }) => `${status} ${topic}`,
+    linesOf: (each) => problemLines(each, advice),
+    advice,
+  });
+  return [answers.map(shown), ...problems].filter(({ length }) => length > 0)
+    .map((lines) => `${lines.join("\n")}\n\n`).join("");
 }
 
 /** Formats a text with its remedy, and the commands to which that refers in further lines. */
@@ -88,24 +102,25 @@ function headline(problems: readonly Cause[]): string {
     : `${claim.slice(0, -1)} (and ${countOf(current.length - 1, "more problem")} below).`;
 }
 
-function problemLines(cause: Cause): string[] {
+function problemLines(cause: Cause, advice?: string): string[] {
   const { status, findings, effects } = cause;
   const { text, remedy, commands } = statementOf(findings);
   const severity = status === "critical" ? "Critical" : "Warning";
   return [
     `${isForecast(cause) ? `Forecast (${status})` : severity}: ${sentence(text)}`,
-    ...effectLines(effects).map((line) => `  ${line}`),
+    ...effectLines(effects, advice).map((line) => `  ${line}`),
     ...remedy === "" ? [] : [`  Fix: ${sentence(remedy)}`],
     ...commands.map((command) => `    ${shown(command)}`),
   ];
 }
 
 /** An effect ends with its cause, and so needs no remedy of its own. */
-function effectLines(effects: readonly Finding[]): string[] {
+function effectLines(effects: readonly Finding[], advice?: string): string[] {
   const ordered = effects.toSorted((a, b) => Number(a.isForecast) - Number(b.isForecast));
   return shortened(likeGroups(ordered, (each) => `${each.topic} ${sharedOf(each).text}`), {
     keyOf: ([{ topic, isForecast }]) => `${topic} ${isForecast}`,
     linesOf: (like) => [`${like[0].isForecast ? "Forecast: " : ""}${sentence(statementOf(like).text)}`],
+    advice,
   }).flat();
 }
 
@@ -118,11 +133,15 @@ function remarkLines(like: readonly Finding[]): string[] {
 /** Returns the lines of each item. Of the items with the same key, those beyond {@linkcode MAX_SIMILAR} are only counted. */
 function shortened<T>(
   items: readonly T[],
-  { keyOf, linesOf }: { keyOf: (item: T) => string; linesOf: (item: T) => string[] },
+  { keyOf, linesOf, advice = "Add --all" }: {
+    keyOf: (item: T) => string;
+    linesOf: (item: T) => string[];
+    advice?: string;
+  },
 ): string[][] {
   return [...Map.groupBy(items, keyOf).values()].flatMap((similar) => {
     const omitted = similar.length - MAX_SIMILAR;
-    const more = omitted > 0 ? [[`Add --all to see ${omitted} more of this kind.`]] : [];
+    const more = omitted > 0 ? [[`${advice} to see ${omitted} more of this kind.`]] : [];
     return [...similar.slice(0, MAX_SIMILAR).map(linesOf), ...more];
   });
 }

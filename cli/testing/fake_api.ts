@@ -23,6 +23,7 @@ import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
+import { RemovalService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
@@ -50,6 +51,7 @@ export interface FakeApi {
   schedules?: Partial<ServiceImpl<typeof ScheduleService>>;
   apps?: Partial<ServiceImpl<typeof AppService>>;
   loss?: Partial<ServiceImpl<typeof LossService>>;
+  removal?: Partial<ServiceImpl<typeof RemovalService>>;
   secrets?: Partial<ServiceImpl<typeof SecretService>>;
 }
 
@@ -81,6 +83,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(BackupService, fake.backups ?? {});
       router.service(BackupFileService, fake.backupFiles ?? {});
       router.service(FileService, fake.files ?? {});
+      router.service(RemovalService, fake.removal ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
       router.service(AppService, {
         list: () => ({}),

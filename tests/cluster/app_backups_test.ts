@@ -118,8 +118,12 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     assert.equal(await Deno.readTextFile(`${dir}/text`), "one");
     const refusals: [string, string, RegExp][] = [
       ["latest", `${FILES}:/text`, /text" exists, and a copy from a backup does not overwrite it/],
-      ["latest", `${FILES}:/other`, /"shop_files:\/other" from the backup of \S+ it has no such file/],
-      ["latest", "shop/web:/etc/hosts", /it is in none; shop\/web has volumes at \/files/],
+      [
+        "latest",
+        `${FILES}:/other`,
+        /"shop_files:\/other" from the backup of \S+ the backup has no such file/,
+      ],
+      ["latest", "shop/web:/etc/hosts", /this path is not in a volume; shop\/web has volumes at \/files/],
       ["latest", "web:/files/other", /no workload or volume has this name/],
       ["2020-01-01", "shop/web:/files", /all its backups are newer/],
     ];

@@ -144,7 +144,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     await moving;
     assert.deepEqual([read("third/data/rows"), holders()], ["2", "n1,n1"]);
     assert.throws(() => read("second/data/rows"), /ENOTCONN/);
-    assert.match(await cli("apps blog"), /blog: stopped\n.*third on n1 has the live files/);
+    assert.match(await cli("apps blog"), /blog: stopped\n[^]*third on n1 has the live files/);
     await cli("up -d", { at: "third" });
   });
 
@@ -170,7 +170,10 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     assert.match(said, /^kept the managed directory \S+third with its files$/m);
     assert.deepEqual(said.match(/volume remove .*/g), ["volume remove blog_cache"]);
     assert.match(await cli(`volume remove ${dir}/third`, { code: 1 }), /--to-docker/);
-    assert.match(await cli("node remove n1 --yes", { code: 1 }), /blog has \S+third covered/);
+    assert.match(
+      await cli("node remove n1 --yes", { code: 1 }),
+      /blog has managed directories on this node \(\S+third\)/,
+    );
   });
 
   await step("without their application, the volumes stay together", async () => {

@@ -84,10 +84,10 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     await assertScreens("check", "apps", "apps blog", "volume list");
     const sent = await until(
       "the volumes are reported",
-      () => receiver.messages.find(({ node, text }) => node !== dead && text.includes("CRITICAL copies")),
+      () => receiver.messages.find(({ node, text }) => node !== dead && text.includes("each of the volumes")),
     );
     assertSaidOnce(sent.text);
-    assert.match(sent.text, /^CRITICAL copies .* and 10 more: each has 1 of 2 /m);
+    assert.match(sent.text, /^(CRITICAL:| {2}-) each of the volumes .* and 10 more has 1 of 2 /m);
   });
 
   await step("a volume has one name in advice, tables, JSON and events, and on the disk", async () => {

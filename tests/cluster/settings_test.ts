@@ -144,8 +144,11 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
       ["hsts 1d 2d", /it takes one value/],
       ["trusted-proxy 10.0.0.0/8 lb", /"lb" is not an IP network/],
       [`trusted-proxy ${Array.from({ length: 257 }, (_, n) => `::${n}`)}`, /at most 256 values/],
-      ["registry-mirror docker.io=http://mirror.test", /only a node itself can allow plain HTTP/],
-      ["registry-mirror docker.io=https://ann:pw@mirror.test", /has no password/],
+      [
+        "registry-mirror docker.io=http://mirror.test",
+        /plain HTTP to mirror.test cannot be allowed for the whole cluster/,
+      ],
+      ["registry-mirror docker.io=https://ann:pw@mirror.test", /must not contain a password/],
       ["cluster-base-url example.org", /a workload has the domain "shop.example.org"/],
     ];
     for (const [args, reason] of refusals) {

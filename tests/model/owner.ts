@@ -375,7 +375,7 @@ export class Owner {
 
   /** Reports whether the site is already as the command would leave it. */
   async #isDone(name: CommandName): Promise<boolean> {
-    const isListed = (await this.#must("hypercore apps", "/")).includes(this.#name);
+    const isListed = (await this.#must("hypercore apps --json", "/")).includes(this.#name);
     return isListed === (name === "from-docker");
   }
 

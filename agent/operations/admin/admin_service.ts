@@ -152,7 +152,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       const rttMs = membership.rttMs(pair[0].name, pair[1].name);
       if (rttMs !== undefined) return { rttMs };
       const away = pair.find(({ status }) => status !== "alive");
-      const reason = away === undefined ? "not measured yet" : `"${away.name}" is ${away.status}`;
+      const reason = away === undefined ? "it has not been measured yet" : `"${away.name}" is ${away.status}`;
       throw new RuntimeError("unavailable", `Cannot tell the round-trip time to "${from}": ${reason}`);
     },
     async reachability(_request, { signal }) {
@@ -230,7 +230,10 @@ async function* query(
   const { name, payload, nodes, tags, requestAck, relayFactor, timeoutMs } = request;
   if (name === "") throw new RuntimeError("invalid", "Cannot send the query: it needs a name");
   if (timeoutMs > MAX_QUERY_MS) {
-    throw new RuntimeError("invalid", `Cannot accept timeout_ms "${timeoutMs}": at most ${MAX_QUERY_MS}`);
+    throw new RuntimeError(
+      "invalid",
+      `Cannot accept timeout_ms "${timeoutMs}": the maximum is ${MAX_QUERY_MS}`,
+    );
   }
   for (const node of nodes) known(membership, node);
   const events = new Channel<MessageInitShape<typeof QueryEventSchema>>("query answers");
@@ -299,7 +302,7 @@ async function checkHeld(membership: SerfMember, key: string): Promise<void> {
   // Other members may still have the key after an incomplete removal.
   const { keys } = await membership.manageKeys("list");
   if (keys.has(key)) return;
-  throw new RuntimeError("not-found", "Cannot remove the gossip key: no member that answers has this key");
+  throw new RuntimeError("not-found", "Cannot remove the gossip key: no member that responds has this key");
 }
 
 /**

@@ -52,7 +52,7 @@ Deno.test("rule 8: the duration of a query is limited", async () => {
   };
   await assert.rejects(
     ask(MAX_QUERY_MS + 1),
-    /\[invalid_argument\] Cannot accept timeout_ms "600001": at most 600000$/,
+    /\[invalid_argument\] Cannot accept timeout_ms "600001": the maximum is 600000$/,
   );
   await ask(MAX_QUERY_MS);
   assert.deepEqual(timeouts, [MAX_QUERY_MS]);

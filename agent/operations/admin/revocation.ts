@@ -148,7 +148,7 @@ export class Revocation {
     const { keyring } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot rotate the cluster's keys: ${reason}`);
-    if (keyring === undefined) throw refuse("it has none");
+    if (keyring === undefined) throw refuse("this cluster runs without encryption, so it has no keys");
     return await this.#alone(refuse, () => distributeKeys(this.#options, { keyring, gossipKey }));
   }
 
@@ -156,7 +156,7 @@ export class Revocation {
   async #alone<T>(refuse: (reason: string) => RuntimeError, work: () => Promise<T>): Promise<T> {
     const { locks, nodeName } = this.#options;
     const lock = await locks.take(LOCK, nodeName);
-    if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing them; try again`);
+    if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing the cluster's keys; try again`);
     try {
       return await work();
     } finally {
@@ -177,7 +177,7 @@ export class Revocation {
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
       remedies.set(
         `workload/${request.name || id}`,
-        `hypercore stop ${id}, which deletes its files outside of volumes, and spawn it with new variables`,
+        `hypercore stop ${id}, which deletes the workload's files outside of volumes, and spawn the workload again with new environment variables`,
       );
     }
     return Array.from(remedies, ([subject, remedy]) => ({ subject, remedy })).sort((a, b) =>

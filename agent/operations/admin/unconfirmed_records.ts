@@ -49,7 +49,8 @@ export class UnconfirmedRecords {
     const chosen = choose(this.#of(node), { action: "discard", node, subjects });
     const inForce = subjects.length > 0 ? chosen.find(({ item }) => !item.suspended) : undefined;
     if (inForce !== undefined) {
-      const reason = "it is in force, and workloads may use it; remove or replace it with its own command";
+      const reason =
+        "it is not quarantined, and workloads may be using it; remove or replace it with the command that created it";
       throw new RuntimeError("precondition", `Cannot discard "${inForce.item.subject}": ${reason}`);
     }
     const suspended = chosen.filter(({ item }) => item.suspended);
@@ -73,7 +74,9 @@ export class UnconfirmedRecords {
     const byId = all.filter(({ nodeId }) => nodeId === node);
     const found = byId.length > 0 ? byId : all.filter(({ nodeId }) => named.has(nodeId));
     const ids = new Set(found.map(({ nodeId }) => nodeId));
-    if (ids.size > 1) throw refuse(`it could be any of ${[...ids].join(", ")}; give the id`);
+    if (ids.size > 1) {
+      throw refuse(`it could be any of ${[...ids].join(", ")}; give the id`);
+    }
     if (ids.size === 0 && !revoked.some(({ id, name }) => id === node || name === node)) {
       throw refuse("no revoked node has this name or id");
     }

@@ -71,7 +71,9 @@ export function causeOf({ topic, status, gist }: Trouble): string {
 function troubleOf(finding: Finding): Trouble {
   const { topic, subject, aspect = "", status, text, cause = "", summary, commands = [] } = finding;
   // A firewall's rules are not for a chat.
-  const remedy = commands.length > 0 ? `run "hypercore check", which prints the commands` : finding.remedy;
+  const remedy = commands.length > 0
+    ? `run "hypercore check", which prints the commands that fix this`
+    : finding.remedy;
   const gist = withoutVolumes(withoutSubject(summary?.text ?? text, subject));
   return {
     topic,

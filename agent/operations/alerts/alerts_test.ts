@@ -11,7 +11,12 @@ import { type Finding, identityOf } from "../loss/core/finding.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
 import { MAX_ALERT_LINES, payloadOf } from "./webhook.ts";
 
-const origin = { cluster: "example.com", node: "n1", headcount: { alive: 3, known: 3 } };
+const answers = {
+  running: { state: "down", text: "shop/db is down." },
+  data: { state: "intact", text: "No data was lost." },
+  backup: { state: "current", text: "The last backup is 9 minutes old." },
+} as const;
+const origin = { cluster: "example.com", node: "n1", headcount: { alive: 3, known: 3 }, answers };
 
 /** Returns an assessment in which the application shop has a status of findings, or is "well" or "undecided". */
 function assessmentOf(status: string): Assessment {
@@ -40,22 +45,45 @@ Deno.test("only lasting changes are reported, until the receiver accepts them", 
       nowMs += 30_000;
       await notifier.look();
     }
-    return receiver.messages.splice(0).map(({ text }) => text.split("\n")[1]);
+    return receiver.messages.splice(0).map(({ text }) => text.split("\n\n")[1]);
   };
   assert.deepEqual(await pass("critical", "well", "critical", "well"), []);
   assert.deepEqual(await pass("warning", "warning", "warning"), [
-    "WARNING application shop: it is down. Remedy: mend it",
+    "WARNING: application shop is down. Fix: mend it",
   ]);
   assert.deepEqual(await pass("critical", "critical", "undecided", "undecided"), [
-    "CRITICAL application shop: it is down. Remedy: mend it",
+    "CRITICAL: application shop is down. Fix: mend it",
   ]);
   assert.deepEqual(await pass("warning", "warning", "critical", "critical"), []);
   receiver.status = 503;
   assert.deepEqual(await pass("well", "well"), []);
-  assert.equal(records.problem(), "Cannot call the webhook: it answers with status 503");
+  assert.equal(records.problem(), "Cannot call the webhook: the server responds with status 503");
   receiver.status = 200;
   assert.deepEqual(await pass("well", "well"), ["RESOLVED application shop"]);
   assert.equal(records.problem(), "");
+});
+
+Deno.test("a message begins with the three answers, and lists effects below their cause", () => {
+  const alert = (topic: string, subject: string, more: Partial<Alert>): Alert => ({
+    ...create(TroubleSchema, { topic, subject, status: "critical", text: "it is down", gist: "it is down" }),
+    state: "firing",
+    ...more,
+  });
+  const { text } = payloadOf([
+    alert("application", "blog", { remedy: "read its log", gist: "other" }),
+    alert("application", "shop", { remedy: "wait", cause: "unreachable n2" }),
+    alert("unreachable", "n2", { remedy: "start n2" }),
+  ], origin);
+  assert.deepEqual(text.split("\n"), [
+    "Hypercore example.com",
+    "shop/db is down.",
+    "No data was lost.",
+    "The last backup is 9 minutes old.",
+    "",
+    "CRITICAL: node n2 is down. Fix: start n2",
+    "  - application shop is down",
+    "CRITICAL: application blog is down. Fix: read its log",
+  ]);
 });
 
 Deno.test("the text of a message is bounded and has no markup", () => {
@@ -93,16 +121,16 @@ Deno.test("one cause is one line, and those that it hits later make few messages
       if (each.state === "firing") reported.set(identityOf(each), each);
       else reported.delete(identityOf(each));
     }
-    return due.length === 0 ? [] : payloadOf(due, origin).text.split("\n").slice(1);
+    return due.length === 0 ? [] : payloadOf(due, origin).text.split("\n\n")[1].split("\n");
   };
   const all = (names: string) => Array.from(names, (name) => late(name));
   assert.deepEqual(pass(all("abcd")), [
-    "WARNING backup a, b, c and 1 more: each cannot be backed up: the target is full",
+    "WARNING: each of a, b, c and 1 more cannot be backed up: the target is full",
   ]);
   assert.deepEqual([pass(all("abcde")), pass(all("abcdefg"))], [[], []]);
   const other = late("x", "restic is missing");
-  assert.match(pass([...all("abcdefg"), other]).join(), /^WARNING backup x: .*restic is missing$/);
-  assert.match(pass([...all("abcdefg"), other], BATCH_MS).join(), /^WARNING backup e, f, g:[^,]*$/);
+  assert.match(pass([...all("abcdefg"), other]).join(), /^WARNING: "x": .*restic is missing$/);
+  assert.match(pass([...all("abcdefg"), other], BATCH_MS).join(), /^WARNING: each of e, f, g [^,]*$/);
   assert.deepEqual([pass([...all("efg"), other]), pass(all("g"))], [[], ["RESOLVED backup x"]]);
   assert.deepEqual(pass(all("g"), BATCH_MS), ["RESOLVED backup a, b, c and 3 more"]);
   assert.deepEqual([pass([]), pass([], BATCH_MS)], [["RESOLVED backup g"], []]);

@@ -26,7 +26,7 @@ export interface AlertsOptions {
   nodeId: string;
   cluster: Cluster;
   records: Records;
-  list: Pick<FindingList, "assess">;
+  list: Pick<FindingList, "assess" | "answers">;
   log: Log;
 }
 
@@ -41,6 +41,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
       cluster: options.settings.current.baseDomain,
       node: config.nodeName,
       headcount: core.headcount,
+      answers: list.answers(),
     }),
   };
   const notifier = new Notifier({

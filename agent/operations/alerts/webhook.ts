@@ -1,9 +1,13 @@
+import { create } from "@bufbuild/protobuf";
+import { FindingSchema } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { likeGroups, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Headcount, isMajority } from "../../cluster/state/core/rank.ts";
 import { type Alert, causeOf } from "./alert_plan.ts";
+import type { Answers } from "../loss/core/answers.ts";
 import { FAILURES } from "../loss/core/causes.ts";
+import { statementOf } from "../loss/list/sentences.ts";
 
 const TIMEOUT_MS = 10_000;
 /** Maximum number of lines in the text of a message, because chat services limit its length. The others are counted. */
@@ -20,13 +24,14 @@ export interface Payload {
   alerts: Omit<Alert, "gist" | "isProbed">[];
 }
 
-/** The sender of a message: the cluster's base URL, the node's name, and how many members it reaches. */
+/** The sender of a message: the cluster's base URL, the node's name, how many members it reaches, and what it knows of the cluster. */
 export interface Origin extends Pick<Payload, "cluster" | "node"> {
   headcount: Headcount;
+  answers: Pick<Answers, "running" | "data" | "backup">;
 }
 
 /** Returns the message for some alerts; without any, a test message. */
-export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount }: Origin): Payload {
+export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, answers }: Origin): Payload {
   const hasMajority = isMajority(headcount);
   const doubt = hasMajority
     ? ""
@@ -36,11 +41,14 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount }
     alerts.toSorted((a, b) => Number(FAILURES.includes(b.topic)) - Number(FAILURES.includes(a.topic))),
     (each) => each.state === "resolved" ? each.topic : causeOf(each),
   );
-  const lines = groups.slice(0, MAX_ALERT_LINES).map(lineOf);
-  if (groups.length > lines.length) lines.push(`and ${groups.slice(lines.length).flat().length} more`);
+  const ordered = withEffectsBelow(groups);
+  const lines = ordered.slice(0, MAX_ALERT_LINES).map(lineOf);
+  const omitted = ordered.slice(lines.length).flatMap(({ like }) => like).length;
+  if (omitted > 0) lines.push(`and ${omitted} more`);
+  const summary = [answers.running, answers.data, answers.backup].map(({ text }) => cut(text));
   if (alerts.length === 0) lines.push("Failures and recoveries will be reported here.");
   // The output of a health check must not become markup of Slack, such as a mention.
-  const text = [`Hypercore ${cluster}${doubt}`, ...lines].join("\n")
+  const text = [`Hypercore ${cluster}${doubt}`, ...summary, "", ...lines].join("\n")
     .replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;");
   const sent = alerts.map(({ state, topic, subject, aspect, status, text, remedy, cause }) => ({
     state,
@@ -55,17 +63,48 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount }
   return { text, cluster, node, hasMajority, alerts: sent };
 }
 
-function lineOf(like: readonly Alert[]): string {
-  const [{ state, status, topic, subject, aspect, text, gist, remedy, cause }] = like;
+/** Like alerts, which share a line. `isEffect` is set if a line above them reports their cause. */
+interface Line {
+  like: readonly Alert[];
+  isEffect: boolean;
+}
+
+/** Moves the firing alerts whose cause fires in the same message below that cause. */
+function withEffectsBelow(groups: readonly (readonly Alert[])[]): Line[] {
+  const roots = new Map<string, readonly Alert[]>(
+    groups.flatMap((like) =>
+      like.filter(({ state, cause }) => state === "firing" && cause === "" && like[0].cause === "")
+        .map(({ topic, subject }) => [`${topic} ${subject}`, like] as const)
+    ),
+  );
+  const byRoot = Map.groupBy(
+    groups,
+    ([{ state, cause }]) => state === "firing" ? roots.get(cause) : undefined,
+  );
+  return (byRoot.get(undefined) ?? []).flatMap((root) =>
+    [root, ...byRoot.get(root) ?? []].map((like) => ({ like, isEffect: like !== root }))
+  );
+}
+
+function lineOf({ like, isEffect }: Line): string {
+  const [{ state, status, topic, subject, aspect, text, remedy, cause }] = like;
   const isOne = like.length === 1;
-  const who = `${topic} ${someOf(like.map(({ subject }) => subject))}`;
-  const cut = (part: string) => part.slice(0, PART_LENGTH).toWellFormed();
-  if (state === "resolved") return `RESOLVED ${who}${isOne && aspect !== "" ? ` (was: ${cut(text)})` : ""}`;
+  if (state === "resolved") {
+    const who = `${topic} ${someOf(like.map(({ subject }) => subject))}`;
+    return `RESOLVED ${who}${isOne && aspect !== "" ? ` (was: ${cut(text)})` : ""}`;
+  }
+  const findings = like.map(({ subject, text, gist }) =>
+    create(FindingSchema, { topic, subject, text: cut(text), summary: { text: cut(gist) } })
+  );
   // An effect ends with its cause, and so needs no remedy of its own.
   const advice = remedy === "" || cause !== ""
     ? ""
-    : `. Remedy${isOne ? "" : ` for ${subject}`}: ${cut(remedy)}`;
-  return `${status.toUpperCase()} ${who}: ${cut(isOne ? text : gist.replace(/^it /, "each "))}${advice}`;
+    : `. Fix${isOne ? "" : ` for ${subject}`}: ${cut(remedy)}`;
+  return `${isEffect ? "  -" : `${status.toUpperCase()}:`} ${statementOf(findings).text}${advice}`;
+}
+
+function cut(part: string): string {
+  return part.slice(0, PART_LENGTH).toWellFormed();
 }
 
 /** Sends a message. Throws `precondition` unless the answer is 2xx. Errors have no cause, which would contain the secret URL. */
@@ -85,10 +124,10 @@ export async function post(
     signal.throwIfAborted();
     throw failure(
       deadline.signal.aborted
-        ? `it does not answer ${payload.node} within ${TIMEOUT_MS / 1000} s`
-        : `${payload.node} cannot connect to it; check its name, port and certificate`,
+        ? `the server does not respond to node ${payload.node} within ${TIMEOUT_MS / 1000} s`
+        : `node ${payload.node} cannot connect to the server; check the host name and port in the URL, and the server's certificate`,
     );
   });
   await response.body?.cancel();
-  if (!response.ok) throw failure(`it answers with status ${response.status}`);
+  if (!response.ok) throw failure(`the server responds with status ${response.status}`);
 }

@@ -87,7 +87,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       if (innerMounts.length > 0) {
         const reason = `${
           innerMounts[0]
-        } in it is another volume; copy that and ${volume}:${path} separately`;
+        } inside this path is a separate volume; copy that volume and ${volume}:${path} separately`;
         throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
       }
       const snapshot = await selectBackup({ volume, request, signal }, options);
@@ -131,12 +131,15 @@ async function selectBackup(
   const hasTarget = offsite.state() !== undefined;
   if (request.offsite || (hasTarget && !isOnNodes)) return await offsite.openSnapshot(volume, choice);
   if (!isOnNodes && ids.length === 1 && volumeRecords.get(volume) === undefined) {
-    const reason = "no workload or volume has this name; outside its project, a service is APP/SERVICE";
+    const reason =
+      "no workload or volume has this name; outside the project's directory, name a service as APP/SERVICE";
     throw new RuntimeError("not-found", `Cannot find "${volume.slice(0, 128)}": ${reason}`);
   }
   return await restorer.openSnapshot(volume, choice).catch((cause) => {
     if (!hasTarget || !(cause instanceof RuntimeError) || cause.code !== "not-found") throw cause;
-    throw new RuntimeError("not-found", `${cause.message}; --offsite reads the offsite backups`, { cause });
+    throw new RuntimeError("not-found", `${cause.message}; add --offsite to read from the offsite backups`, {
+      cause,
+    });
   });
 }
 

@@ -82,7 +82,7 @@ async function survey(selection: Selection): Promise<Contents> {
     top ??= file;
     if (top.type !== "file" && top.type !== "dir") {
       const reason = top.type === "symlink"
-        ? "it is a symbolic link; name its target, or the folder that contains it"
+        ? "it is a symbolic link; name its target, or the directory that contains it"
         : "it is a pipe or a device";
       throw new RuntimeError("precondition", reason);
     }
@@ -133,7 +133,7 @@ async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGe
   if (!hasSnapshot) throw new RuntimeError("not-found", "that backup is gone; choose another with --at");
   if (hasFile) return;
   const reason =
-    'it has no such file or folder; "hypercore backup list" lists a folder, and --at selects an older backup';
+    'the backup has no such file or directory; "hypercore backup list" lists a directory, and --at selects an older backup';
   throw new RuntimeError("not-found", reason);
 }
 

@@ -93,7 +93,10 @@ async function* partsOf(entries: AsyncIterable<TarEntry>): AsyncGenerator<Uint8A
       yield data;
     }
     if (bytes !== entry.sizeBytes) {
-      throw new RuntimeError("failed", `"${entry.path}" does not have its ${entry.sizeBytes} bytes`);
+      throw new RuntimeError(
+        "failed",
+        `"${entry.path}" does not have the expected size of ${entry.sizeBytes} bytes`,
+      );
     }
     yield new Uint8Array((BLOCK_BYTES - bytes % BLOCK_BYTES) % BLOCK_BYTES);
   }

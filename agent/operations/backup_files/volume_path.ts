@@ -62,7 +62,7 @@ export function findVolumePath(given: { source: string; path: string }, sources:
   }
   if (sources.isVolume(source)) return inVolume;
   const others = targets.length === 0 ? "" : `; ${source} has volumes at ${targets.join(", ")}`;
-  throw refuse("not-found", `only volumes are backed up, and it is in none${others}`);
+  throw refuse("not-found", `only volumes are backed up, and this path is not in a volume${others}`);
 }
 
 function workloadNamed(name: string, sources: Sources): ReturnType<Sources["findWorkload"]> | undefined {

@@ -37,7 +37,9 @@ Deno.test("a name means a volume unless a workload of that name has one at the p
 });
 
 Deno.test("paths outside of volumes, malformed ones and unknown services are refused", () => {
-  for (const path of ["/etc", "/www/cache/a"]) assert.throws(() => find(`${ID}:${path}`), /it is in none/);
+  for (const path of ["/etc", "/www/cache/a"]) {
+    assert.throws(() => find(`${ID}:${path}`), /this path is not in a volume/);
+  }
   for (const path of ["a", "/a\0", "/a".repeat(2_049)]) {
     assert.throws(() => find(`web:${path}`), { code: "invalid" });
   }

@@ -106,7 +106,10 @@ export class OpenTargets implements AsyncDisposable {
       await open?.[Symbol.asyncDispose]();
     } catch (error) {
       const reason = reasonOf(error);
-      this.#options.log.warn("the network of a check stays until the next garbage collection", { reason });
+      this.#options.log.warn(
+        "cannot remove the temporary network of a connectivity check; the next garbage collection removes it",
+        { reason },
+      );
     }
   }
 }

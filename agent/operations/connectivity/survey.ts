@@ -116,10 +116,13 @@ export class Survey {
     const options = { signal: AbortSignal.any([signal, end.signal]), timeoutMs: OPEN_MS };
     // A node that is only slow gets more time than one that may be dead.
     groundwork.then(({ hasAnswered }) => hasAnswered(id) || end.abort(), () => end.abort());
-    const timer = setTimeout(() => end.abort(new Error("it has not opened a network in time")), STEP_MS);
+    const timer = setTimeout(
+      () => end.abort(new Error("the node did not set up its test network in time")),
+      STEP_MS,
+    );
     try {
       const { value } = await this.#client(id).openTargets({}, options)[Symbol.asyncIterator]().next();
-      if (value === undefined) throw new Error("it has opened nothing");
+      if (value === undefined) throw new Error("the node did not set up a test network");
       return { ...value, nodeId: id };
     } finally {
       clearTimeout(timer);

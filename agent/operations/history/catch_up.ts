@@ -86,7 +86,7 @@ export class CatchUp {
     ) {
       // The other node takes the delay of the request for a difference between the clocks, and shifts all its times by that.
       if (part.coverage.length > 0 && Date.now() - request.nowMs > SAME_CLOCK_MS && !isLastAttempt) {
-        throw new Error("its answer is too late to compare the clocks");
+        throw new Error("the node responded too slowly to compare its clock with this node's");
       }
       excerpt.coverage = [
         ...excerpt.coverage,

@@ -59,7 +59,7 @@ Deno.test("the state from before a reboot does not end the absence of a node", (
   assert.match(told(witness, 60)[0], /^10- /);
   look(64, { workload: stateOf(63_000n) });
   assert.deepEqual(told(witness), [
-    `10-64 Node n1, which ran "web", stopped answering. There was no failover: n1 came back and started "web" again. ` +
+    `10-64 Node n1, which ran "web", stopped responding. There was no failover: n1 came back and started "web" again. ` +
     `web: down for up to 54 s.`,
   ]);
 });
@@ -77,5 +77,5 @@ Deno.test("an agent that had left before this one started is absent since this o
   const { look, witness } = watched({ startedMs: 34_000, lastRun: { untilMs: 10_000, wasStopped: true } });
   look(35, { life: "left", lastAliveMs: undefined });
   look(36, { life: "live" });
-  assert.match(told(witness)[0], /^10-36 .* web: no answer to HTTP for up to 26 s.$/);
+  assert.match(told(witness)[0], /^10-36 .* web: no response to HTTP requests for up to 26 s.$/);
 });

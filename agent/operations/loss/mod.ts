@@ -162,7 +162,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     schedules: options.schedules,
     unconfirmed: revocation.unconfirmed,
   });
-  const list = new FindingList({ check, probed, log });
+  const list = new FindingList({ snapshots, check, probed, log });
   const loss = new NodeLoss({
     inventory: options.inventory,
     nodeId,

@@ -154,7 +154,7 @@ export class NodeLoss {
         throw refusal(
           "precondition",
           lost,
-          `volume "${unexpected.register.name}" would be gone too; try again`,
+          `volume "${unexpected.register.name}" would lose all its data too, which the plan did not show; run the command again to see the new plan`,
         );
       }
       const note = (value: string) => events.emit(nodeName, { case: "note", value }, { isShared: true });
@@ -211,7 +211,7 @@ export class NodeLoss {
       const answer = await ask(id);
       const alive = answer && nodes.find((node) => !answer.unreachableNodeIds.includes(node.id));
       if (alive === undefined) return;
-      const reason = id === alive.id ? "it answers" : `node "${core.nodeName(id)}" still reaches it`;
+      const reason = id === alive.id ? "it still responds" : `node "${core.nodeName(id)}" still reaches it`;
       throw refusal("precondition", alive.name, reason);
     }));
     signal.throwIfAborted();
@@ -226,7 +226,7 @@ export class NodeLoss {
         await registers.force(registers.records.get(id)!, (current) => current);
         if (nodes.some((node) => node.id === holder)) return;
         report({
-          text: `volume "${name}" keeps its data, and no longer depends on the votes of the lost nodes`,
+          text: `volume "${name}" keeps its data, and no longer needs the lost nodes to agree on a failover`,
         });
       }, signal)
     ));
@@ -252,8 +252,12 @@ export class NodeLoss {
         const suspended = unconfirmed.filter(({ suspended }) => suspended);
         if (suspended.length > 0) {
           const subjects = someOf(suspended.map(({ subject }) => subject));
-          const remedy = `unless it was compromised, run "hypercore node confirm ${suspended[0].node}"`;
-          report({ text: `suspended what ${name} wrote: ${subjects}; ${remedy}` });
+          const remedy = `unless ${name} was compromised, release them with "hypercore node confirm ${
+            suspended[0].node
+          }"`;
+          report({
+            text: `settings that were last changed on ${name} are quarantined: ${subjects}; ${remedy}`,
+          });
         }
         if (missing.length > 0) report({ text: `${someOf(missing)} will fetch the new keys later` });
       } else {
@@ -265,7 +269,8 @@ export class NodeLoss {
     const unmarked = await this.#options.offsite.markTarget(signal);
     if (unmarked !== undefined) {
       report({
-        text: `the lost nodes will be locked out of the offsite target at the next contact: ${unmarked}`,
+        text:
+          `the lost nodes are not locked out of the offsite target yet, and will be once this cluster reaches the target: ${unmarked}`,
       });
     }
     // Otherwise, the next backups would wait for these nodes.
@@ -298,7 +303,7 @@ export class NodeLoss {
         const { register: { name }, mirror, stamp } = volume;
         if (!await this.#takeAway(volume) || (stamp === undefined && !isGone(volume))) continue;
         const text = stamp === undefined
-          ? `volume "${name}" was given up without a backup`
+          ? `volume "${name}" was discarded, because it has no backup`
           : `on ${mirror!.nodeName}, ${restoreNotice({ name, restoredAtMs: stamp.atMs })}`;
         note(text);
         report({ text });
@@ -478,7 +483,7 @@ export async function restoreAbandoned(
     if (known === undefined) {
       throw new RuntimeError(
         "not-found",
-        `Cannot restore volume "${id.slice(0, 40)}": this node lacks its record`,
+        `Cannot restore volume "${id.slice(0, 40)}": this node does not know the volume yet; try again`,
       );
     }
     const { value: register, isCurrent } = await registers.read(known);
@@ -535,7 +540,7 @@ export async function endMove(
   const missed = isKept ? known().find(({ holder }) => holder !== nodeId) : undefined;
   if (missed !== undefined) {
     const message =
-      `Cannot switch volume "${missed.name}" to the copy that its move left: it has changed meanwhile`;
+      `Cannot switch volume "${missed.name}" to the copy from its unfinished move: the volume has changed meanwhile`;
     throw new RuntimeError("precondition", message);
   }
   await manager.decideMove(id);

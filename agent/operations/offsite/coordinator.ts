@@ -221,7 +221,7 @@ export class Coordinator implements AsyncDisposable {
         signal.throwIfAborted();
         // A lock of somebody who reads the repository only delays this.
         const isLocked = error instanceof RuntimeError && error.code === "conflict";
-        if (!isLocked) problem = `expired offsite backups remain: ${reasonOf(error)}`;
+        if (!isLocked) problem = `expired offsite backups could not be deleted: ${reasonOf(error)}`;
       }
       const { problems } = written.saved;
       if (problems.length > 0) {
@@ -370,7 +370,7 @@ export async function backUpCluster(
   ) {
     throw targetError("unavailable", {
       url,
-      reason: "members that this node cannot reach have written there",
+      reason: "other nodes of this cluster have written backups there, and this node cannot reach them",
     });
   }
   if (repairs) await repair(repository, { mark, snapshots: before });
@@ -426,7 +426,9 @@ export async function backUpCluster(
     ),
   ].map((volume) => withMirroring(volume, volumeRecords));
   if (stale.length > 0) {
-    problems.unshift(`it lacks the current data of ${stale.map(({ name }) => `"${name}"`).join(", ")}`);
+    problems.unshift(
+      `the backup lacks the current data of ${stale.map(({ name }) => `"${name}"`).join(", ")}`,
+    );
   }
   const workloads = new Map([
     ...earlier?.workloads.filter(({ id }) => unasked.some(({ workload }) => workload.id === id)) ?? [],
@@ -525,7 +527,7 @@ function splitApplications(
   return [...applications].flatMap(([application, names]) => {
     const times = new Set(uploaded.filter(({ name }) => names.includes(name)).map(({ atMs }) => atMs));
     if (times.size <= 1 || !names.some((name) => finished.has(name))) return [];
-    return `the volumes of "${application}" were not backed up at the same point in time: a late snapshot was lost`;
+    return `the volumes of "${application}" were not backed up at the same point in time: the snapshot of a volume whose upload took longer was lost`;
   });
 }
 

@@ -32,7 +32,7 @@ export function parseDamage(stderr: string): Damage | undefined {
     line !== "" && !CONTEXT.test(line)
   );
   const reason = lines.length === 0
-    ? "restic does not say which"
+    ? "restic does not name the file"
     : lines.find((line) => !UNINDEXED.test(line));
   return reason === undefined
     ? { kind: "snapshots" }

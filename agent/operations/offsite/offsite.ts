@@ -242,7 +242,8 @@ export class Offsite {
     const backup = backups[indexAsOf(backups, atMs)];
     const saved = backup && (await repository.readCluster(backup.id)).volumes.find((each) => each.id === id);
     if (saved === undefined) {
-      const tooYoung = `all its offsite backups are newer; "backup offsite status --json" lists the times`;
+      const tooYoung =
+        `all its offsite backups are newer than the requested time; "backup offsite status --json" lists the times`;
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
     return saved;
@@ -291,8 +292,8 @@ export class Offsite {
     const refuse = (reason: string) => targetError("precondition", { url, reason });
     const inUse = () =>
       refuse(
-        'it has the backups of another cluster; "hypercore backup recover" brings that back, and --key-file with --take-over ' +
-          "lets this one write there instead, which ends the backups of the other and deletes them as they expire",
+        'it has the backups of another cluster. To restore that cluster, run "hypercore backup recover". To write there anyway, add --key-file and --take-over; ' +
+          "the other cluster can then no longer back up there, and its backups are deleted as they expire",
       );
     if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);
     await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
@@ -306,7 +307,7 @@ export class Offsite {
       if (target.recoveryKey.length < MIN_KEY_LENGTH) {
         throw targetError("invalid", {
           url,
-          reason: `a new recovery key needs ${MIN_KEY_LENGTH} characters`,
+          reason: `a new recovery key needs at least ${MIN_KEY_LENGTH} characters`,
         });
       }
       // Not interrupted by the client, because nobody would have the key of the new repository.
@@ -348,7 +349,7 @@ function findVolume(
   }
   const hint = ids.length === 0
     ? ""
-    : `; for those of a removed volume with this name, give its id ${ids.join(" or ")}`;
+    : `; for the backups of a removed volume with this name, give that volume's id ${ids.join(" or ")}`;
   throw notRestored(nameOrId, `${NO_BACKUP}${hint}`);
 }
 
@@ -397,11 +398,11 @@ function isSameAccess(a: Target, b: Target): boolean {
 async function requireFolder(url: string, dataDir: string): Promise<void> {
   const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
-    ? "it is not a folder on this node; create or mount it first"
+    ? "it is not a directory on this node; create or mount it first"
     : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)
     ? "it is in the data directory of this node"
     : !await isUnusedDirectory(path) && !(await exists(`${path}/config`) && await isDirectory(`${path}/keys`))
-    ? "it is neither empty nor a restic repository; create an empty folder for the backups"
+    ? "it is neither empty nor a restic repository; create an empty directory for the backups"
     : undefined;
   if (reason !== undefined) throw targetError("precondition", { url, reason });
 }

@@ -15,7 +15,7 @@ const RECOVERY = "offsite/recovery";
 
 /** Why nothing is backed up while {@linkcode OffsiteRecords.isSuspended}. */
 export const SUSPENDED =
-  'the offsite target is suspended, because a revoked node set it; see "hypercore node review"';
+  'the offsite target is quarantined, because a revoked node set it; see "hypercore node review"';
 
 /** The target of a cluster, and how it is used. */
 export type Settings = Omit<OffsiteSettings, "$typeName" | "$unknown" | "target"> & { target: Target };

@@ -55,7 +55,7 @@ Deno.test("a target is a folder, or an address of restic for S3, SFTP or REST", 
   for (
     const url of ["", "backups", "rclone:a:b", "sftp:nas:/a", "sftp:ann@-nas:/a", "s3:https://host", "/a\nb"]
   ) {
-    assert.throws(() => parseTargetAddress(url), /it must be \/FOLDER/, url);
+    assert.throws(() => parseTargetAddress(url), /it must be \/DIR/, url);
   }
 });
 
@@ -116,7 +116,7 @@ Deno.test("a node without a majority does not write after a backup that it does 
   const sources = { core: { hasMajority: false } } as ClusterSources;
   await assert.rejects(
     backUpCluster(sources, options),
-    /members that this node cannot reach have written there/,
+    /have written backups there, and this node cannot reach them/,
   );
 });
 

@@ -125,7 +125,7 @@ export class Recovery {
       if (name === undefined || isRoot(options.client)) return;
       throw refusal(
         "denied",
-        `root has deployed "${name}" with paths of a node here; run this as root on a node`,
+        `the backup has the application "${name}", which root deployed with host paths; run this command as root on a node`,
       );
     };
     requireEmpty();
@@ -170,7 +170,7 @@ export class Recovery {
     ) {
       if (snapshot !== "") outcome.volumesAtMs[name] = volume.atMs;
       else {outcome.problems.push(
-          `volume "${name}" was never backed up; "volume remove --lost" gives up its data, and allows an empty one`,
+          `volume "${name}" was never backed up; "volume remove --lost" discards its data, so that an empty volume can take its place`,
         );}
       if (present.has(id)) continue;
       const sizeBytes = snapshot === "" ? 0 : await repository.sizeOf(snapshot);
@@ -188,7 +188,7 @@ export class Recovery {
       const onNoRoom = (reason: string) => {
         delete outcome.volumesAtMs[name];
         outcome.problems.push(
-          `${reason}; no workload uses it, and restic can read it until this backup expires`,
+          `${reason}; the volume was skipped because no workload uses it, and restic can read its files until this backup expires`,
         );
       };
       // The image of a mirror that was set aside can be as large as its former disk, because a restore fills its holes.
@@ -274,8 +274,8 @@ export class Recovery {
       const { home, volumes } = apps.folders(name);
       if (home !== undefined || volumes.length > 0) {
         outcome.warnings.push(
-          `"${name}" needs a new home; run "hypercore checkout ${name} ${
-            home?.folder ?? "FOLDER"
+          `"${name}" needs a new home node; run "hypercore checkout ${name} ${
+            home?.folder ?? "DIR"
           }" as root on a node`,
         );
       }
@@ -284,7 +284,7 @@ export class Recovery {
       );
       if (rollout.phase === "failed" && home !== undefined && hasRealPaths) {
         return void outcome.problems.push(
-          `application "${name}" waits for its files; after the checkout, bring them, and run "hypercore up"`,
+          `application "${name}" cannot start without the files of its bind mounts; run "hypercore checkout", copy those files to the node, and run "hypercore up"`,
         );
       }
       if (rollout.phase === "failed") {
@@ -310,7 +310,7 @@ export class Recovery {
       "an offsite target": offsiteRecords.settings(),
     }).filter(([, amount]) => amount).map(([kind]) => kind);
     if (found.length === 0) return;
-    const reason = `this cluster is not empty, it has ${
+    const reason = `this cluster is not empty, because it has ${
       found.join(", ")
     }; use a new machine, or "backup offsite restore" for a volume`;
     throw refusal("precondition", reason);
@@ -322,7 +322,7 @@ function chooseBackup(backups: readonly ClusterSnapshot[], atMs = Infinity): Clu
   if (backup !== undefined) return backup;
   if (backups.length === 0) throw refusal("not-found", "the target has no backup");
   const oldest = new Date(Math.min(...backups.map((each) => each.atMs))).toISOString();
-  throw refusal("not-found", `all backups are newer; the oldest is from ${oldest}`);
+  throw refusal("not-found", `all backups are newer than the requested time; the oldest is from ${oldest}`);
 }
 
 /** Renames the volumes that have the name of another one, as after a partition. One that is in use keeps its name. */
@@ -340,7 +340,7 @@ function withUniqueNames(volumes: readonly SavedVolume[]): SavedVolume[] {
 
 function folderWarnings(user: string, request: VmSpawnRequest): string[] {
   return pinnedFolders(request).map((path) =>
-    `"${user}" uses the folder "${path}" of a node, which no backup has`
+    `"${user}" uses the bind mount "${path}", which is in no backup`
   );
 }
 

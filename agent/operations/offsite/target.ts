@@ -47,7 +47,7 @@ export function parseTargetAddress(url: string): TargetAddress {
   }
   const reason = /\/\/[^/]*:.*@|^(s3|rest):.*@/.test(url)
     ? "its address must not contain credentials; give them with --credentials or --ssh-key"
-    : "it must be /FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";
+    : "it must be /DIR, s3:https://HOST/BUCKET, sftp:USER@HOST:/DIR or rest:https://HOST/PATH";
   throw new RuntimeError("invalid", `Cannot use the target: ${reason}`);
 }
 

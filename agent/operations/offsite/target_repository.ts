@@ -339,7 +339,7 @@ export class TargetRepository implements AsyncDisposable {
         throw targetError(cause.code, { url, reason: reasonOf(cause), cause });
       }
       const reason = cause.code === "timeout"
-        ? "it does not answer in time"
+        ? "it does not respond in time"
         : "restic is not installed on this node";
       throw targetError(cause.code, { url, reason, cause });
     }
@@ -449,8 +449,8 @@ export async function claimTarget(
   const found = newestMark(snapshots);
   if (!mayWrite(ownership, found)) {
     const reason =
-      'it was taken over by "backup recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
-      'set another target, or take it back with "backup offsite set --take-over", which ends the backups of the other cluster';
+      'it was taken over by "backup recover" or "node lost" on another machine, so this cluster no longer writes there; ' +
+      'set another target, or take it back with "backup offsite set --take-over", after which the other cluster can no longer back up there, and its backups are deleted as they expire';
     throw targetError("precondition", { url: repository.target.url, reason });
   }
   if (found?.owner === ownership.owner) return found;
@@ -480,7 +480,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
   if (/REMOTE HOST IDENTIFICATION HAS CHANGED/.test(stderr)) {
     return fail(
       "unavailable",
-      'the key of its server has changed; "backup offsite set" with the target accepts the new one',
+      'the SSH host key of its server has changed; to accept the new key, run "backup offsite set" with the same target',
     );
   }
   const line = lines.findLast((each) => each.startsWith("subprocess ssh: ")) ??
@@ -491,7 +491,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
     ? "not-found"
     : "unavailable";
   if (code === "not-found") return fail(code, `it has no repository (${reason})`);
-  return fail(code, reason ?? "restic has ended without a message");
+  return fail(code, reason ?? "restic exited without an error message");
 }
 
 /** Reports whether the error output of a running restic process shows that further retries are in vain. */

@@ -203,7 +203,7 @@ export class Uploader implements AsyncDisposable {
   ): Promise<boolean> {
     const names = volumes.map(({ name }) => name);
     const onLateError = (error: unknown) =>
-      this.#options.log.warn("cannot finish a late offsite backup", {
+      this.#options.log.warn("cannot finish an offsite backup that continued in the background", {
         volumes: names,
         reason: reasonOf(error),
       });

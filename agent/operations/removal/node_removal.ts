@@ -86,18 +86,20 @@ export class NodeRemoval {
     const { nodeId, manager, scheduling: { moves: { mover }, desired: { apps } } } = this.#context;
     const having = (...kinds: ReturnType<typeof kindOf>[]) =>
       manager.list().filter((each) => kinds.includes(kindOf(each)));
-    yield* this.#await(() => having("job").map((job) => ({ text: `the end of job ${nameOf(job)}` })));
+    yield* this.#await(() => having("job").map((job) => ({ text: `job ${nameOf(job)} to finish` })));
     // Otherwise their applications would start them elsewhere.
     yield* this.#await(() =>
       having("stopped").filter(({ id, spec }) =>
         !apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id)
       )
-        .map((each) => ({ text: `the application of ${nameOf(each)} to note that it is stopped` }))
+        .map((each) => ({
+          text: `the application of ${nameOf(each)} to record that this replica is stopped`,
+        }))
     );
     // First, because a group with a stopped member does not move.
     for (const each of having("stopped")) {
       await manager.stop(each.id);
-      yield `deleted the container of the stopped ${nameOf(each)}`;
+      yield `deleted the container of the stopped replica ${nameOf(each)}`;
     }
     const names = new Map(manager.list().map((each) => [each.id, nameOf(each)]));
     const only = new Set(having("active").map(({ id }) => id));
@@ -115,7 +117,7 @@ export class NodeRemoval {
       await manager.stop(each.id);
       yield `deleted ${nameOf(each)}`;
     }
-    yield* this.#await(() => manager.list().map((each) => ({ text: `the end of ${nameOf(each)}` })));
+    yield* this.#await(() => manager.list().map((each) => ({ text: `${nameOf(each)} to stop` })));
   }
 
   async *#moveData(): AsyncGenerator<string> {
@@ -125,7 +127,9 @@ export class NodeRemoval {
       const { transfers, own } = await this.#requirePlan();
       // The cordon does not keep out a workload that returns after a failed move or update.
       const arrived = manager.list().map(nameOf);
-      if (arrived.length > 0) throw this.#refusal(`${someOf(arrived)} has started on it meanwhile`);
+      if (arrived.length > 0) {
+        throw this.#refusal(`${someOf(arrived)} has started on it meanwhile, after the node was drained`);
+      }
       const images = own.images.filter(({ imageRef, digest }) =>
         !keptImages.has(versionName(imageRef, digest))
       );
@@ -136,7 +140,7 @@ export class NodeRemoval {
       if (round > 1 && left.length === 0 && (await this.#pendingRegisters()).length === 0) return;
       if (round > MAX_ROUNDS) {
         throw this.#refusal(
-          `it keeps getting new data${left.length > 0 ? `, of ${someOf(left)}` : ""}`,
+          `new data keeps arriving on it${left.length > 0 ? ` (${someOf(left)})` : ""}`,
         );
       }
       for (const { names, to } of transfers) {
@@ -202,7 +206,9 @@ export class NodeRemoval {
       }
     }
     const voted = foreign.filter(({ voters }) => voters.some(isOwn)).map(({ name }) => name);
-    if (voted.length > 0) pending.push({ text: `a new voter for volume ${someOf(voted)}` });
+    if (voted.length > 0) {
+      pending.push({ text: `another node to take over the failover vote for volume ${someOf(voted)}` });
+    }
     // Their daemons would outlive the agent, and one that has diverged becomes a volume.
     for (const file of copyFiles.list()) {
       const value = records.get(file.volumeId);
@@ -224,7 +230,9 @@ export class NodeRemoval {
       const state = JSON.stringify(pending);
       const texts = new Set(pending.map(({ text }) => text));
       if (state !== changed.state) changed = { state, atMs };
-      if (atMs - changed.atMs > STALL_MS) throw this.#refusal(`it is still waiting for ${someOf(texts)}`);
+      if (atMs - changed.atMs > STALL_MS) {
+        throw this.#refusal(`the removal is still waiting for ${someOf(texts)}`);
+      }
       if (atMs - reported.atMs < REPORT_MS) continue;
       for (const text of texts.difference(reported.texts)) yield `waiting for ${text}`;
       reported = { texts, atMs };
@@ -259,9 +267,12 @@ export class NodeRemoval {
     ) {
       if (await members.isRevokedAt(successorId)) return;
     }
-    throw this.#refusal(`it is empty, but no member confirms that it has left: ${reasonOf(cause)}`, {
-      cause,
-    });
+    throw this.#refusal(
+      `all its data has moved, but no other node confirms that it has left the cluster: ${reasonOf(cause)}`,
+      {
+        cause,
+      },
+    );
   }
 
   #checkWanted(): void {

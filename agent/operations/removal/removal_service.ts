@@ -52,7 +52,9 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
           // This node closes the connection itself when it ends the membership.
           if (successor.latest === before || successor.latest?.nodeId !== id) throw error;
         }
-        if (successor.latest?.nodeId !== id) throw refusal(name, "it has not asked to leave");
+        if (successor.latest?.nodeId !== id) {
+          throw refusal(name, "it has not asked to leave the cluster; run the command again");
+        }
         await successor.latest.done;
       }
       yield { text: `removed ${name}` };
@@ -69,10 +71,10 @@ function find(
   const { nodes, volumes } = snapshots.take();
   const node = nodes.get(id);
   if (node === undefined) {
-    throw refusal(name, "it runs the original Hypercore or plain Serf; stop it instead");
+    throw refusal(name, "it runs the upstream Hypercore or plain Serf; stop its agent instead");
   }
   if (node.life === "live") return node;
   if (node.life !== "revoked") throw refusal(name, `it is unreachable; ${ifUnreachable(name)}`);
   if (!volumes.some(({ register }) => register.holder === id)) return node;
-  throw refusal(name, `it was revoked with its volumes; ${adviseNodeLost(name)}`);
+  throw refusal(name, `it was revoked, but still has volumes; ${adviseNodeLost(name)}`);
 }

@@ -54,7 +54,7 @@ export class Successor implements AsyncDisposable {
         const done = this.#endMembership(nodeId, clientOfCall(context.requestHeader));
         this.latest = { nodeId, done };
         this.#settled = done.catch((error) =>
-          log.warn("cannot end a membership", { nodeId, reason: reasonOf(error) })
+          log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
         );
         // Without enrolment, the node stops being a member by leaving, for which it awaits the response.
         if (members.enrolled.isEnforced) await done;
@@ -97,7 +97,10 @@ export class Successor implements AsyncDisposable {
         record.version.writer === nodeId && record.value !== undefined &&
         records.writers.treatmentOf(record) === "suspended"
       ).map(({ key }) => key);
-      log.info("keeping the records of a node that asks for its removal", { node: name, keys });
+      log.info("a node is being removed as planned, so the settings that it wrote are not quarantined", {
+        node: name,
+        keys,
+      });
       const spreadRecords = async () => {
         await exchangeRecords(this.#context, signal);
         this.#requireNoData(nodeId);

@@ -69,12 +69,13 @@ export class Settings implements Feature {
     setting: ({ name, value }) => isSettingName(name) ? { detail: detailOf(name, value) } : {},
     [`${SETTING_PREFIX}acme-eab`]: ({ value }) => ({
       detail: detailOf("acme-eab", value),
-      remedy: "get a new key from the authority, and hypercore settings set acme-eab",
+      remedy: "get a new key from the certificate authority, and run hypercore settings set acme-eab",
     }),
     [`${SETTING_PREFIX}trusted-proxy`]: ({ value }) => ({
       detail: detailOf("trusted-proxy", value),
-      discardRefusal: "routes would take a load balancer's address for that of its clients; " +
-        'first run "hypercore settings set trusted-proxy CIDR…", or without one "hypercore settings unset trusted-proxy"',
+      discardRefusal:
+        "the proxy would then treat your load balancer's address as the address of every client; " +
+        'first run "hypercore settings set trusted-proxy CIDR…", or, if you have no load balancer, "hypercore settings unset trusted-proxy"',
     }),
   };
   readonly #stopListening: () => void;
@@ -136,7 +137,7 @@ export class Settings implements Feature {
       throw new RuntimeError(
         "precondition",
         `${action}: a workload has the domain "${taken}", but ${base} and the names directly below it would belong to the cluster; ` +
-          `use a zone of its own, such as apps.${base}`,
+          `give the cluster a separate subdomain, such as apps.${base}`,
       );
     }
     await writeSetting(records, { name, values });
@@ -166,7 +167,11 @@ export class Settings implements Feature {
           await calls.run(apply, signal);
           return [];
         } catch (error) {
-          log.warn("a member does not confirm a setting", { key, node: name, reason: reasonOf(error) });
+          log.warn("a node has not confirmed that it applied a changed setting", {
+            key,
+            node: name,
+            reason: reasonOf(error),
+          });
           return name;
         }
       }),

@@ -48,7 +48,7 @@ export function parseValues(name: SettingName, given: readonly string[]): string
     throw new Error(isList ? `it takes at most ${MAX_SETTING_VALUES} values` : "it takes one value");
   }
   if (given.some((text) => text.length > MAX_VALUE_CHARS || /[^\x21-\x7e]/.test(text))) {
-    throw new Error(`a value has up to ${MAX_VALUE_CHARS} ASCII characters, and no spaces`);
+    throw new Error(`a value must have at most ${MAX_VALUE_CHARS} ASCII characters, and no spaces`);
   }
   const values = [...new Set(given.map((text) => parse(text)))];
   if (name === "registry-mirror") values.forEach(checkCommonMirror);
@@ -65,14 +65,16 @@ function checkCommonMirror(text: string): void {
   const { registry } = mirrorOf(text);
   const url = new URL(mirrorOf(text).url);
   if (url.username + url.password !== "") {
-    throw new Error(`the URL of a mirror has no password; store that with "hypercore login ${url.host}"`);
+    throw new Error(
+      `the URL of a registry mirror must not contain a password; store the password with "hypercore login ${url.host}"`,
+    );
   }
   if (!/^([\w.-]+|\[[\da-f:]+\])(:\d+)?$/i.test(registry)) {
     throw new Error(`"${registry}" is not the host of a registry, such as docker.io`);
   }
   if (url.protocol === "http:" && !isLoopback(bareHost(url))) {
     throw new Error(
-      `only a node itself can allow plain HTTP to ${url.host}; use https://, or give each agent --registry-mirror and --insecure-registry`,
+      `plain HTTP to ${url.host} cannot be allowed for the whole cluster; use https://, or give each agent --registry-mirror and --insecure-registry`,
     );
   }
 }

@@ -14,7 +14,7 @@ export const REUSE_MS = { success: 60_000, failure: 10_000 };
 /** Errors of a node that is slow, full or restarting, for which there are other reports. */
 const INCONCLUSIVE: readonly RuntimeError["code"][] = ["timeout", "canceled", "exhausted", "unavailable"];
 const REMEDY =
-  'repair that, or reinstall the packages containerd, runc and containernetworking-plugins, and run "hypercore check"';
+  'fix that error, or reinstall the packages containerd, runc and containernetworking-plugins, and run "hypercore check"';
 
 /**
  * Starts a real container when `install` or `check` asks, and at no other time. However many ask, one runs at a time, and its result is
@@ -60,8 +60,8 @@ export class ContainerTrial implements AsyncDisposable {
       const reason = reasonOf(error);
       const isInconclusive = scope.signal.aborted || isDiskFull(error) ||
         (error instanceof RuntimeError && INCONCLUSIVE.includes(error.code));
-      this.#log.warn("a trial container has not run", { reason });
-      this.#failure = isInconclusive ? undefined : `a trial container does not run (${reason}); ${REMEDY}`;
+      this.#log.warn("cannot run a test container", { reason });
+      this.#failure = isInconclusive ? undefined : `a test container does not run (${reason}); ${REMEDY}`;
     }
     this.#reusedUntilMs = performance.now() + REUSE_MS[this.#failure === undefined ? "success" : "failure"];
   }

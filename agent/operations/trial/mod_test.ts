@@ -28,7 +28,7 @@ Deno.test("many questions start one trial container, and time alone starts none"
   assert.equal(engine.trials, 1);
 
   engine.error = new RuntimeError("failed", "overlay is unknown");
-  assert.match((await ask())[99]!, /^a trial container does not run \(overlay is unknown\); repair/);
+  assert.match((await ask())[99]!, /^a test container does not run \(overlay is unknown\); fix/);
   engine.error = undefined;
   assert.notEqual((await ask())[0], undefined);
   await time.run(sleep(REUSE_MS.failure));

@@ -6,11 +6,13 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { homeFolderText } from "../../../agent/spec/home/home_text.ts";
 import { likeGroups, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { readSituation } from "../../client/answers.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
+import { situationText } from "../../output/findings.ts";
 import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
 import { changesJson } from "./rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
@@ -28,6 +30,8 @@ export async function apps(
   const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
   const { applications } = await api.client(AppService).list({ application }).catch(api.failure(action));
   if (application === undefined) {
+    // On standard error, because scripts read the table from its first line.
+    if (!options.json) await io.err(situationText(await readSituation(api)));
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
     );
@@ -36,14 +40,15 @@ export async function apps(
   const [found] = applications;
   if (found === undefined) throw new CommandError(`${action}: there is no such application`);
   const hasVolumes = found.services.some(({ volumes }) => Object.keys(volumes).length > 0);
-  const [history, operations] = await Promise.all([
+  const [history, operations, situation] = await Promise.all([
     readIncidents(api, { name: application, limit: INCIDENTS }),
     hasVolumes && !options.json ? readOperations(api, { application }).then(operationLines) : [],
+    options.json ? "" : readSituation(api, application).then(situationText),
   ]);
   await io.out(
     options.json
       ? `${JSON.stringify({ ...appJson(found), incidents: history.incidents.map(incidentJson) }, null, 2)}\n`
-      : details(found, { operations, nowMs: Date.now() }) +
+      : details(found, { operations, situation, nowMs: Date.now() }) +
         `\n${incidentsText(history, { name: application, nowMs: Date.now() })}`,
   );
   return exitCode.ok;
@@ -84,7 +89,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
       ([volume, atMs]) =>
         `${volume} is restored as of ${
           formatTime(atMs)
-        }; acknowledge with: hypercore backup acknowledge ${name}`,
+        }; to clear this notice, run: hypercore backup acknowledge ${name}`,
     )).map((line) => line.startsWith("each of ") ? line : `volume ${line}`)
   );
   const copies = new Map(
@@ -103,7 +108,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
 /** Returns a line for each service whose tag has moved in its registry. */
 function imageLines({ services }: AppState): string[] {
   return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
-    `a newer ${service.image} exists; update in the project's folder with: hypercore up --pull always --no-deps ${service.name}`
+    `a newer ${service.image} exists; to update, run this in the project's directory: hypercore up --pull always --no-deps ${service.name}`
   );
 }
 
@@ -117,11 +122,10 @@ function revisionText(revision: bigint): string {
 
 function details(
   application: AppState,
-  { operations, nowMs }: { operations: string[]; nowMs: number },
+  { operations, situation, nowMs }: { operations: string[]; situation: string; nowMs: number },
 ): string {
   const { name, problem, troubles, services, revisions, urls, home } = application;
-  const head = [
-    `${name}: ${statusText(application)}`,
+  const remarks = [
     ...mergeSentences(troubles),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
@@ -132,7 +136,10 @@ function details(
     ...urls,
   ];
   return [
-    formatLines(head),
+    (formatLines([`${name}: ${statusText(application)}`]) + situation + formatLines(remarks)).replace(
+      /\n+$/,
+      "\n",
+    ),
     formatTable(["SERVICE", "IMAGE", "READY", "REPLICAS", "DATA"], services.map(serviceRow)),
     formatTable(
       ["REVISION", "AGE", "BY", "CAUSE", "STATUS", "CHANGES"],

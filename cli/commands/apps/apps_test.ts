@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 
@@ -58,6 +59,45 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
     1,
     'hypercore: Cannot show "blog": there is no such application\n',
   ]);
+});
+
+Deno.test("apps begins with the three answers and the problems, and keeps them out of the table", async () => {
+  const asked: string[] = [];
+  let isFailing = false;
+  await using api = await serveFakeApi({
+    apps: { list },
+    loss: {
+      listFindings({ application }) {
+        if (isFailing) throw new ConnectError("it is busy", Code.Unavailable);
+        asked.push(application);
+        const down = { status: "critical", text: "it is down", remedy: "start n1" };
+        return {
+          answers: {
+            running: { text: "shop/db is down." },
+            data: { text: "No data was lost." },
+            backup: { text: "There is no backup: backups are off." },
+          },
+          findings: [
+            { ...down, topic: "unreachable", subject: "n1" },
+            { ...down, topic: "application", subject: "shop", cause: "unreachable n1" },
+          ],
+        };
+      },
+    },
+  });
+  const run = (...args: string[]) => runCli(["apps", ...args, "--api", api.address]);
+  const lead = "shop/db is down.\nNo data was lost.\nThere is no backup: backups are off.\n\n" +
+    "Critical: Node n1 is down.\n  Application shop is down.\n  Fix: Start n1.\n\n";
+  const all = await run();
+  assert.deepEqual([all.code, all.err], [0, lead]);
+  assert.match(all.out, /^NAME .*\nshop .*\n$/);
+  assert.equal((await run("shop")).out.split("http:")[0], `shop: running\n${lead}`);
+  assert.equal((await run("--json")).err, "");
+  assert.deepEqual(asked, ["", "shop"]);
+  isFailing = true;
+  const failed = await run();
+  assert.deepEqual([failed.code, failed.out], [0, all.out]);
+  assert.match(failed.err, /^Cannot tell whether data was lost/);
 });
 
 Deno.test("a rollout shows its plan, its progress and its result", async () => {

@@ -105,7 +105,7 @@ Deno.test("keys remove refuses a key that no member has", async () => {
       runCli(["gossip", "keys", "remove", key.toBase64(), "--api", api.address]);
     const { code, err } = await remove(new Uint8Array(32).fill(3));
     assert.equal(code, 1);
-    assert.equal(err, "hypercore: Cannot remove the gossip key: no member that answers has this key\n");
+    assert.equal(err, "hypercore: Cannot remove the gossip key: no member that responds has this key\n");
     assert.equal((await remove(FRESH)).code, 0);
     assert.deepEqual([a.keys, b.keys], [[OLD], [OLD]]);
   } finally {

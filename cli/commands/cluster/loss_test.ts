@@ -46,11 +46,31 @@ Deno.test("check exits as a monitoring plugin does, and shortens many similar li
   assert.equal((await against({ loss: { check: undefined } }, ["check"])).code, 3);
 });
 
+const ANSWERS = { running: { text: "Running." }, data: { text: "Data." }, backup: { text: "Backup." } };
+
+Deno.test("the plan of node remove begins with the three answers", async () => {
+  const obstacles: string[] = [];
+  await using api = await serveFakeApi({
+    loss: { listFindings: () => ({ answers: ANSWERS }) },
+    removal: { planRemoval: () => ({ changes: ["db moves"], obstacles }) },
+  });
+  const remove = () => runCli(["node", "remove", "n3", "--dry-run", "--api", api.address]);
+  assert.equal((await remove()).out, "Running.\nData.\nBackup.\n\nThe plan:\n  db moves\n");
+  obstacles.push("db cannot move");
+  const { code, err } = await remove();
+  assert.equal(code, 1);
+  assert.match(
+    err,
+    /^Running\.\nData\.\nBackup\.\n\nThese problems block the removal:\n {2}db cannot move\n/,
+  );
+});
+
 Deno.test("node lost prints its plan, and changes nothing without a confirmation", async () => {
   const declared: unknown[] = [];
   let failed = false;
   await using api = await serveFakeApi({
     loss: {
+      listFindings: () => ({ answers: ANSWERS }),
       planLoss: () => ({
         nodes: [{ id: "id3", name: "n3" }],
         overridesMajority: true,
@@ -69,9 +89,10 @@ Deno.test("node lost prints its plan, and changes nothing without a confirmation
   const planned = await lost(["--dry-run"]);
   for (
     const part of [
+      /^Running\.\nData\.\nBackup\.\n\nThe plan LOSES DATA of the volumes pg, tmp:\n/,
       /pg is restored as of 1970-01-01T00:00:01/,
       /tmp is GONE/,
-      /EMPTY tmp/,
+      /EMPTY volume in place of tmp/,
       /old does NOT start again: why/,
       /switched off/,
     ]

@@ -1,10 +1,13 @@
 import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { apiError, connectApi } from "../../client/mod.ts";
+import { someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { readSituation } from "../../client/answers.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { situationText } from "../../output/findings.ts";
 import { formatAge, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { RESTORING, showProgress } from "../../client/operations.ts";
 
@@ -21,8 +24,8 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   const action = `Cannot declare "${printable(nodes.join(", "))}" lost`;
   const plan = await client.planLoss({ nodes }).catch(api.failure(action));
   const asks = !options.yes && !options.dryRun;
-  if (!options.json) await io.out(planText(plan));
-  else if (asks) await io.err(planText(plan));
+  if (!options.json) await io.out(await answersText(api) + planText(plan));
+  else if (asks) await io.err(await answersText(api) + planText(plan));
   if (asks) await confirm(action, io);
   const steps: { text: string; failed: boolean }[] = [];
   const again = "run the command again to complete it";
@@ -61,23 +64,36 @@ export async function confirm(action: string, io: Io): Promise<void> {
   }
 }
 
+/** Returns the paragraph with which a plan begins: the state of the cluster before the plan is carried out. */
+export async function answersText(api: Api): Promise<string> {
+  const { answers } = await readSituation(api);
+  return situationText({ answers });
+}
+
 function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan): string {
-  const lines = [
-    ...nodes.map(({ id, name }) => `node ${name} (${id}) is excluded for good`),
+  const losing = volumes.filter((volume) => isGone(volume) || volume.restoreAtMs !== 0n).map(({ name }) =>
+    name
+  );
+  const heading = losing.length === 0
+    ? "The plan:"
+    : `The plan LOSES DATA of ${losing.length === 1 ? "volume" : "the volumes"} ${someOf(losing)}:`;
+  const changes = [
+    ...nodes.map(({ id, name }) => `node ${name} (${id}) is removed from the cluster for good`),
     ...volumes.map((volume) => `volume ${volume.name} ${outcomeOf(volume)}`),
     ...warnings,
     ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
     ...workloads.map(({ name, obstacle, emptyVolumes }) => {
       if (obstacle !== "") return `${name} does NOT start again: ${obstacle}`;
       return `${name} starts again${
-        emptyVolumes.length > 0 ? `, with EMPTY ${emptyVolumes.join(", ")}` : ""
+        emptyVolumes.length > 0 ? `, with an EMPTY volume in place of ${emptyVolumes.join(", ")}` : ""
       }`;
     }),
   ];
+  const lines = [heading, ...changes.map((line) => `  ${line}`)];
   if (overridesMajority) {
     lines.push(
-      "The remaining nodes are not a majority. Make sure that the lost ones are switched off: " +
-        "if they are only cut off, they may be serving, and their changes will be lost.",
+      "The remaining nodes are not a majority. Make sure that the lost nodes are switched off. " +
+        "If they are only cut off from the network, they may still serve clients, and those writes will be lost.",
     );
   }
   return formatLines(lines);
@@ -85,8 +101,10 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
 
 function outcomeOf(volume: LostVolume): string {
   if (volume.mirror !== "" && volume.restoreAtMs === 0n) return `continues with its copy on ${volume.mirror}`;
-  if (volume.movedTo !== "") return `continues on ${volume.movedTo}, to which it was moving`;
-  if (isGone(volume)) return "is GONE: it has no backup";
+  if (volume.movedTo !== "") {
+    return `continues on ${volume.movedTo}, where an unfinished move has left a copy`;
+  }
+  if (isGone(volume)) return "is GONE: it has no usable copy on another node, and no backup";
   const age = formatAge(Date.now() - Number(volume.restoreAtMs));
   const how = volume.mirror !== ""
     ? `continues with its OUTDATED copy on ${volume.mirror},`

@@ -4,7 +4,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
-import { confirm, type NodeLostOptions } from "./node_lost.ts";
+import { answersText, confirm, type NodeLostOptions } from "./node_lost.ts";
 import { MOVING, showProgress } from "../../client/operations.ts";
 
 /** Runs `hypercore node remove NODE`. Prints the plan, asks, and carries it out. Exits with 1 if the node stays a member, or would. */
@@ -18,13 +18,17 @@ export async function nodeRemove(node: string, options: NodeLostOptions, io: Io)
   const steps: string[] = [];
   const json = () =>
     `${JSON.stringify({ id: nodeId, name: nodeName, changes, obstacles, steps }, null, 2)}\n`;
+  const planText = async (heading: string, lines: readonly string[]) =>
+    await answersText(api) + formatLines([heading, ...lines.map((line) => `  ${line}`)]);
   if (obstacles.length > 0) {
-    await (options.json ? io.out(json()) : io.err(formatLines(obstacles)));
-    throw new CommandError(`${action}: see the obstacles above; nothing was changed`);
+    await (options.json
+      ? io.out(json())
+      : io.err(await planText("These problems block the removal:", obstacles)));
+    throw new CommandError(`${action}: fix the problems above first; nothing was changed`);
   }
   const asks = !options.yes && !options.dryRun;
-  if (!options.json) await io.out(formatLines(changes));
-  else if (asks) await io.err(formatLines(changes));
+  if (!options.json) await io.out(await planText("The plan:", changes));
+  else if (asks) await io.err(await planText("The plan:", changes));
   if (asks) await confirm(action, io);
   if (!options.dryRun) {
     using interrupt = untilInterrupted(io);

@@ -507,11 +507,11 @@ Deno.test("install and upgrade fail if the agent cannot start containers", async
   await assert.rejects(machine.run(install, { binary: machine.build("1.0") }), expected);
   await assert.rejects(machine.run(upgrade, { binary: machine.build("1.1") }), expected);
   machine.status = "";
-  machine.tryContainer = () => Promise.resolve("a trial container does not run");
+  machine.tryContainer = () => Promise.resolve("a test container does not run");
   const binary = machine.build("1.1");
   await assert.rejects(
     machine.run(install, { binary }),
-    /installed and runs, but a trial container does not run$/,
+    /installed and runs, but a test container does not run$/,
   );
   machine.tryContainer = () => Promise.resolve("");
   assert.match(await machine.run(install, { binary }), /the agent is ready/);

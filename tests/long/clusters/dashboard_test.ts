@@ -89,7 +89,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await page.sees(/\/\s#/);
     await page.tab.keyboard.sendCharacter("echo $((6 * 7))x; exit 3");
     await page.tab.keyboard.press("Enter");
-    await page.sees(/42x[^]*ended with exit code 3/);
+    await page.sees(/42x[^]*exited with code 3/);
     await accessible(page, "a terminal");
     assert.match(await n1.ok("audit"), /TerminalService\/Open/);
   });
@@ -178,7 +178,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await view(
       page,
       "Cluster",
-      /notes: its last update failed[^]*missing[^]*At risk if another node[^]*Nodes\s+2/,
+      /last backup[^]*notes: its last update failed[^]*missing[^]*at risk if another node[^]*Applications[^]*Revision \d[^]*Nodes\s+2/,
     );
   });
 
@@ -221,7 +221,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     const token = (await n1.ok("token", "create", "ann", "--role", "read")).trim();
     await logIn(page, token);
     await page.sees(
-      /is down: [^]*db\s+down for[^]*copies in sync[^]*takes a token with the role operate/,
+      /is down: [^]*db\s+down for[^]*copies in sync[^]*requires a token with the role operate/,
     );
     await page.click("Workloads");
     await page.sees(/printer/);

@@ -191,7 +191,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     assert.match(
       text,
       new RegExp(
-        `Node ${node}, which ran "web", stopped answering.\n +The cluster started "web" on n\\d.\n +web +down for up to`,
+        `Node ${node}, which ran "web", stopped responding.\n +The cluster started "web" on n\\d.\n +web +down for up to`,
       ),
     );
     assert.match(events, /oom-killed {2}shop\/web\.1(.*\n)+.*revision 2 of application "shop" failed/);
@@ -232,7 +232,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     await cluster.until(
       "it has caught up",
       async () =>
-        /stopped answering/.test(await victim.ok("apps", "shop")) &&
+        /stopped responding/.test(await victim.ok("apps", "shop")) &&
         /no heartbeats|member {2}failed/.test(
           await victim.ok("events", "--since", "1h", "--until", "0s", "shop"),
         ),

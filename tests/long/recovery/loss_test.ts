@@ -166,7 +166,7 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     assert.deepEqual([plan.overridesMajority, plan.volumes.length, gone.map(({ name }) => name)], [true, 3, [
       "cache",
     ]]);
-    await assert.rejects(declare(n1, ["n2", "n3"]), /volume "cache" would be gone too/);
+    await assert.rejects(declare(n1, ["n2", "n3"]), /volume "cache" would lose all its data too/);
     const interrupt = new AbortController();
     const request = { nodes: ["n2", "n3"], goneVolumeIds: [gone[0].id] };
     await assert.rejects(async () => {
@@ -278,13 +278,14 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   // The lost node has set the target. It was read and marked, but gets no backups until an operator confirms it.
   assert(
     steps.some(({ text }) =>
-      /^suspended what n2 wrote: offsite\/settings; .*"hypercore node confirm n2"$/.test(text)
+      /^settings that were last changed on n2 are quarantined: offsite\/settings; .*"hypercore node confirm n2"$/
+        .test(text)
     ),
   );
   const offsite = clientOf(alone, OffsiteService);
-  await assert.rejects(offsite.backUp({}), /the offsite target is suspended/);
-  await assert.rejects(offsite.set({ keep: 3 }), /the offsite target is suspended/);
-  assert.match((await offsite.status({})).problem, /the offsite target is suspended/);
+  await assert.rejects(offsite.backUp({}), /the offsite target is quarantined/);
+  await assert.rejects(offsite.set({ keep: 3 }), /the offsite target is quarantined/);
+  assert.match((await offsite.status({})).problem, /the offsite target is quarantined/);
   await alone.call("hypercore.v1.ClusterAdminService/Confirm", { node: "n2" });
   assert.equal((await offsite.set({ keep: 3 })).status!.problem, "");
 });

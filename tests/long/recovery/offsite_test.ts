@@ -172,7 +172,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await lab.refuses(
       fresh,
       "recover TARGET --at 2020-01-01",
-      /all backups are newer; the oldest is from/,
+      /all backups are newer than the requested time; the oldest is from/,
       key,
     );
     await lab.refuses(fresh, `offsite set ${lab.target.dir}`, /it is neither empty nor a restic repository/);
@@ -180,7 +180,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await lab.refuses(
       n1,
       "recover TARGET",
-      /not empty, it has applications, workloads, volumes, schedules, secrets, an off/,
+      /not empty, because it has applications, workloads, volumes, schedules, secrets, an off/,
       key,
     );
     await lab.refuses(fresh, "offsite status", /no offsite target is set/);
@@ -248,7 +248,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const [host] = settings.target.hostKey.split(" ");
     const hostKey = `${host} ${await Deno.readTextFile(`${lab.target.dir}/key.pub`)}`;
     await offsiteRecords.putSettings({ ...settings, target: { ...settings.target, hostKey } });
-    await lab.refuses(drill, "offsite backup", /the key of its server has changed/);
+    await lab.refuses(drill, "offsite backup", /the SSH host key of its server has changed/);
   });
 
   await step("a target that a newer build has written to is neither read nor changed", async () => {

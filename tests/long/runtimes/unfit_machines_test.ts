@@ -43,7 +43,7 @@ Deno.test("a machine that cannot work is told why, and recovers after its repair
 
   await t.step("only the trial container shows a broken shim, and it leaves nothing", async () => {
     const before = await agent.inventory();
-    assert.equal(await checkPrints(agent, /a trial container does not run \(.*out of order/), 2);
+    assert.equal(await checkPrints(agent, /a test container does not run \(.*out of order/), 2);
     assert.equal(await agent.isReady(), true);
     await Deno.remove(`${bin}/broken`);
     await checkPrints(agent, /^WARNING: /);

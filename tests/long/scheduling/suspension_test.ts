@@ -147,7 +147,7 @@ Deno.test("what a revoked founder wrote waits for an operator, but its applicati
     );
     await assert.rejects(
       admin.discard({ node: "n1", subjects: ["api-token/ci", "secret/db"] }),
-      /it is in force/,
+      /it is not quarantined/,
     );
     await admin.discard({ node: "n1", subjects: ["api-token/planted"] });
     assert.equal(await accepts(ci), false);

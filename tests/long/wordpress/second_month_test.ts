@@ -180,7 +180,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   await next("the first machine is lost for good, with its projects", async () => {
     await crashHome();
     const plan = await n2.run("hypercore node lost n1 --yes; hypercore node confirm n1");
-    assert.match(plan, /blog loses its home[^]*deploy it again once that has a new home/);
+    assert.match(plan, /blog loses its home[^]*deploy it again once blog has a new home node/);
     // The gallery cannot move, so the harder case is that its volume has survived on the other node.
     const { node } = (await volumesOn(n2.agent)).find(({ name }) => name.startsWith("gallery."))!;
     [heir, other] = node === "n2" ? [n3, n2] : [n2, n3];

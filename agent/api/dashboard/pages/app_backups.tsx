@@ -70,7 +70,7 @@ function RestorePoint(
       <div class="head">
         <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
         <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
-        {isLost ? <span class="problem">Lost to a damaged file</span> : (
+        {isLost ? <span class="problem">Cannot be restored: a backup file is damaged</span> : (
           <ActionButton
             label="Restore"
             isDestructive
@@ -91,7 +91,9 @@ function RestorePoint(
             }}
           >
             {folders.length > 0 && (
-              <p>All files in {folders.join(", ")} go back, also Compose files, .env and .git.</p>
+              <p>
+                All files in {folders.join(", ")} are restored too, including Compose files, .env and .git.
+              </p>
             )}
             {!hasImages && (
               <p>
@@ -99,7 +101,10 @@ function RestorePoint(
                 may migrate the data.
               </p>
             )}
-            <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
+            <p>
+              The application's services are stopped during the restore. The replaced data is kept in new
+              volumes.
+            </p>
           </ActionButton>
         )}
       </div>

@@ -8,20 +8,38 @@ import { useFetched } from "../components/use_fetched.ts";
 
 /** All applications, with the replicas of their services. */
 export function AppList({ cluster }: { cluster: Cluster }) {
+  return (
+    <>
+      <h1>Applications</h1>
+      <AppCards cluster={cluster} />
+    </>
+  );
+}
+
+/** A card for each application. Of more than `limit`, those that are not running are shown first, and the rest is a link. */
+export function AppCards({ cluster, limit = Infinity }: { cluster: Cluster; limit?: number }) {
   const { value, problem } = useFetched(
     async (signal) => (await api.apps.list({}, { signal })).applications,
     versionOf(cluster),
   );
+  const all = value ?? [];
+  const shown = all.length <= limit
+    ? all
+    : all.toSorted((a, b) => Number(a.status === "running") - Number(b.status === "running")).slice(0, limit);
   return (
     <>
-      <h1>Applications</h1>
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.length === 0 && (
         <p class="empty">
-          No application yet. <code>hypercore deploy</code> starts the one in your <code>compose.yaml</code>.
+          No application yet. <code>hypercore up</code> starts the one in your <code>compose.yaml</code>.
         </p>
       )}
-      <ul class="cards wide">{value?.map((app) => <AppCard key={app.name} app={app} />)}</ul>
+      <ul class="cards wide">{shown.map((app) => <AppCard key={app.name} app={app} />)}</ul>
+      {shown.length < all.length && (
+        <p>
+          <a href={linkTo("apps")}>All {all.length} applications</a>
+        </p>
+      )}
     </>
   );
 }

@@ -66,7 +66,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
         </>
       )}
       <h2>Replicas</h2>
-      <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica runs.</p>} />
+      <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica is running.</p>} />
       {app?.services.some(({ volumes }) => Object.keys(volumes).length > 0) && (
         <AppBackups application={name} />
       )}
@@ -140,7 +140,7 @@ function Revision({ name, revision, nowMs }: { name: string; revision: RevisionS
               return `${name} was rolled back to revision ${number}`;
             }}
           >
-            <p>New replicas start first. The current ones serve until they are healthy.</p>
+            <p>New replicas start first. The current replicas keep serving until the new ones are healthy.</p>
           </ActionButton>
         )}
       </div>
@@ -206,7 +206,7 @@ function AppActions({ name }: { name: string }) {
         <p>All its replicas stop, and its revisions are deleted.</p>
         <label class="check">
           <input type="checkbox" name="volumes" />{" "}
-          Also delete its volumes with their data, except the folders of the project
+          Also delete its volumes with their data, except the project's directories
         </label>
       </ActionButton>
     </>

@@ -92,7 +92,7 @@ function single(
   if (backup !== undefined) {
     const age = formatDuration(nowMs - Number(backup.atMs));
     notes.push(`Its newest backup is ${age} old, on ${formatNames(backup.nodes)}.`);
-  } else if (isFolder) notes.push("Backups do not include folders.");
+  } else if (isFolder) notes.push("Backups do not include bind mounts.");
   else if (volume !== undefined) notes.push("No other node has a backup of it.");
   notes.push(
     (volume?.wantedCopies ?? 0) > 1
@@ -108,5 +108,5 @@ function single(
 }
 
 function titleOf(key: string): string {
-  return key.startsWith("/") ? `Folder ${key}` : key;
+  return key.startsWith("/") ? `Directory ${key}` : key;
 }

@@ -49,5 +49,8 @@ Deno.test("a plain volume or a folder has no copy, and says whether it has a bac
     describe({ listed: { backups: [{ atMs: 300_000n, nodes: ["n2"] }] } }),
     /backup is 5 min old, on n2/,
   );
-  assert.match(describe({ key: "/srv" }), /^Folder \/srv .* No copy .* Backups do not include folders/);
+  assert.match(
+    describe({ key: "/srv" }),
+    /^Directory \/srv .* No copy .* Backups do not include bind mounts/,
+  );
 });

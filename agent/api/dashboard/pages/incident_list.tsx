@@ -126,7 +126,7 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
           class="quiet"
           onClick={() => setWhole(true)}
         >
-          Show all that this has affected
+          Show all affected services
         </button>
       )}
     </li>

@@ -38,7 +38,7 @@ export function LogView(
     return (
       <section class="log" id="log">
         <h2>Log</h2>
-        <p class="hint">Logs can contain secrets, so reading them takes a token with the role operate.</p>
+        <p class="hint">Logs can contain secrets, so reading them requires a token with the role operate.</p>
       </section>
     );
   }

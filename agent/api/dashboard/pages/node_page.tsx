@@ -129,7 +129,7 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
           return `${name} is drained`;
         }}
       >
-        <p>No request fails. The node accepts no new workloads until you uncordon it.</p>
+        <p>The workloads move to other nodes. The node accepts no new workloads until you uncordon it.</p>
       </ActionButton>
     </>
   );

@@ -5,12 +5,15 @@ import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
 import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status } from "../components/status.tsx";
+import { AppCards } from "./app_list.tsx";
 import { Troubles } from "./trouble_list.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { LatestEvents } from "./timeline.tsx";
 
 /** Maximum number of events on the overview. */
 const SHOWN = 8;
+/** Maximum number of applications on the overview. */
+const SHOWN_APPLICATIONS = 12;
 
 /** Start page: state of the whole cluster at a glance. */
 export function Overview({ cluster }: { cluster: Cluster }) {
@@ -36,6 +39,9 @@ export function Overview({ cluster }: { cluster: Cluster }) {
     <>
       <h1>Cluster</h1>
       <Troubles cluster={cluster} />
+      <h2>Applications</h2>
+      <AppCards cluster={cluster} limit={SHOWN_APPLICATIONS} />
+      <h2>Load</h2>
       <dl class="tiles">
         <Tile
           title="Nodes"
@@ -62,7 +68,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
       <Incidents cluster={cluster} />
       {live.length > 1 && nodes.length <= MAX_MAP_NODES && (
         <section class="panel">
-          <h2>Who reaches whom</h2>
+          <h2>Connections between nodes</h2>
           <ClusterMap cluster={cluster} nodes={nodes} />
         </section>
       )}
@@ -115,7 +121,7 @@ function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeVi
         text={formatMib(metrics.memoryMib)}
       />
       <small>{formatCount(workloads, "workload")} · {formatRate(metrics.requests)}</small>
-      {node.entry.length > 0 && <small>Entry: {node.entry.join(", ")}</small>}
+      {node.entry.length > 0 && <small>Ingress: {node.entry.join(", ")}</small>}
     </li>
   );
 }

@@ -11,6 +11,6 @@ export function removalText(name: string, volumes: readonly VolumeOutcome[]): st
     `${name} was removed`,
     deleted && `Deleted volumes: ${deleted}`,
     kept && `Kept volumes, which "hypercore volume remove NAME" deletes: ${kept}`,
-    covered && `Kept covered folders: ${covered}`,
+    covered && `Kept managed directories: ${covered}`,
   ].filter((part) => part !== "").join(". ");
 }

@@ -64,7 +64,7 @@ async function runShell(id: string, parent: HTMLElement, closed: AbortSignal): P
     opened.resolve(terminal);
     const { response } = message!;
     if (response.case === "stdout") await new Promise<void>((done) => emulator.write(response.value, done));
-    if (response.case === "exitCode") return `The shell has ended with exit code ${response.value}.`;
+    if (response.case === "exitCode") return `The shell exited with code ${response.value}.`;
   }
-  return "The shell has ended.";
+  return "The shell has exited.";
 }

@@ -1,6 +1,6 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
-import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { likeGroups } from "../../../../runtime/lib/wording/repeats.ts";
 import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/grouping.ts";
 import { api } from "../api.ts";
@@ -22,7 +22,7 @@ interface View {
   limit: number;
 }
 
-/** The findings of `hypercore check`, grouped by cause: of the cluster, with its forecasts, or of one application. */
+/** The findings of `hypercore check`, grouped by cause: of the cluster, with its answers and forecasts, or of one application. */
 export function Troubles({ cluster, application }: { cluster: Cluster; application?: string }) {
   const [limit, setLimit] = useState(SHOWN);
   const unwell = cluster.workloads.values().filter((each) =>
@@ -43,7 +43,12 @@ export function Troubles({ cluster, application }: { cluster: Cluster; applicati
   const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
   const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
   const causes = causesOf(findings);
-  if (causes.length + risks.length === 0 && problem === undefined) return null;
+  // After a failed call, the earlier answers may no longer be true.
+  const answers = application === undefined && present.problem === undefined
+    ? present.value?.answers
+    : undefined;
+  const summary = answers && <Summary answers={answers} />;
+  if (causes.length + risks.length === 0 && problem === undefined) return summary ?? null;
   const lists = [
     risks,
     causes.map(({ findings }) => findings),
@@ -52,19 +57,45 @@ export function Troubles({ cluster, application }: { cluster: Cluster; applicati
   const isCut = [...lists, ...lists.flat()].some(({ length }) => length > limit);
   const view = { cluster, limit };
   return (
-    <section class={causes.at(0)?.status === "critical" ? "panel troubles urgent" : "panel troubles"}>
-      <h2>Needs attention</h2>
-      <ul>
-        {causes.slice(0, limit).map((cause, at) => <CauseItem key={at} cause={cause} {...view} />)}
-        {risks.length > 0 && (
-          <li>
-            <h3 class="status warn">At risk if {cluster.downNodes.length > 0 ? "another" : "a"} node dies</h3>
-            <Lines lines={risks} hasRemedies {...view} />
-          </li>
-        )}
-        {problem && <li class="problem">This list may be incomplete. {problem}</li>}
-      </ul>
-      {isCut && <button type="button" class="quiet" onClick={() => setLimit(Infinity)}>Show all</button>}
+    <>
+      {summary}
+      <section class={causes.at(0)?.status === "critical" ? "panel troubles urgent" : "panel troubles"}>
+        <h2>Needs attention</h2>
+        <ul>
+          {causes.slice(0, limit).map((cause, at) => <CauseItem key={at} cause={cause} {...view} />)}
+          {risks.length > 0 && (
+            <li>
+              <h3 class="status warn">
+                Forecast: at risk if {cluster.downNodes.length > 0 ? "another" : "a"} node dies
+              </h3>
+              <Lines lines={risks} hasRemedies {...view} />
+            </li>
+          )}
+          {problem && <li class="problem">This list may be incomplete. {problem}</li>}
+        </ul>
+        {isCut && <button type="button" class="quiet" onClick={() => setLimit(Infinity)}>Show all</button>}
+      </section>
+    </>
+  );
+}
+
+/** Tones of the states of answers. Any other state is a warning. */
+const TONES: Record<string, string> = {
+  running: "good",
+  intact: "good",
+  current: "good",
+  none: "good",
+  down: "bad",
+  lost: "bad",
+};
+
+/** Is everything running? Was data lost? How old is the last backup? */
+function Summary({ answers: { running, data, backup } }: { answers: Answers }) {
+  return (
+    <section class="panel answers" aria-label="Summary">
+      {[running, data, backup].map((answer, at) =>
+        answer && <p key={at} class={`status ${TONES[answer.state] ?? "warn"}`}>{answer.text}</p>
+      )}
     </section>
   );
 }

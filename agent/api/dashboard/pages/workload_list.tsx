@@ -160,7 +160,7 @@ function SpawnButton({ cluster }: { cluster: Cluster }) {
       <label>
         Node
         <select name="node">
-          <option value="">the best one</option>
+          <option value="">any node with capacity</option>
           {nodes.map(({ id, name }) => <option key={id} value={id}>{name}</option>)}
         </select>
       </label>
@@ -194,5 +194,5 @@ async function spawn(
     }
     if (event.case === "result") return `${request.name || event.value.id} runs on ${event.value.node}`;
   }
-  throw new Error("The agent ended the call early");
+  throw new Error("The agent closed the connection before the workload had started");
 }

@@ -175,7 +175,7 @@ function WorkloadActions(
           return `${title} was restarted`;
         }}
       >
-        <p>It keeps its files. Until it runs again, it answers no requests.</p>
+        <p>The workload keeps its files. It serves no requests until it runs again.</p>
       </ActionButton>
       {others.length > 0 && application === "" && (
         <ActionButton
@@ -193,11 +193,14 @@ function WorkloadActions(
             return `${title} was moved`;
           }}
         >
-          <p>It starts there before it stops here, and takes its volumes along.</p>
+          <p>
+            The workload moves together with its volumes. Without volumes, it starts on the new node before it
+            stops on this one.
+          </p>
           <label>
             Node
             <select name="to">
-              <option value="">the best one</option>
+              <option value="">any node with capacity</option>
               {others.map((node) => <option key={node.id} value={node.id}>{node.name}</option>)}
             </select>
           </label>

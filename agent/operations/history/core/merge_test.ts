@@ -68,7 +68,7 @@ Deno.test("after an outage of all nodes, the closest bounds remain", () => {
     coverage({ 0: FULL, 120: NONE, 900: FULL }),
     coverage({ 0: FULL, 90: NONE, 500: FULL }),
   ]);
-  assert.match(seen, /^100-500 .* stopped answering.* for up to 6 min 40 s.$/);
+  assert.match(seen, /^100-500 .* stopped responding.* for up to 6 min 40 s.$/);
 });
 
 Deno.test("an account that returns with other times is neither shortened nor repeated", () => {

@@ -17,7 +17,7 @@ const SAME_START_MS = 30_000;
 /** Maximum number of services that a sentence names in full. */
 const MAX_NAMED = 5;
 
-const NOT_OBSERVED = "No outage was seen, but a part of this time was not observed.";
+const NOT_OBSERVED = "No outage was seen, but no node was watching during a part of this incident.";
 
 /** Joins the parts that concern several services into one incident each, and words them. Those going on are first, then the latest. */
 export function describeAll(stored: readonly StoredIncident[], nowMs: number): Incident[] {
@@ -66,7 +66,8 @@ function describe(unordered: readonly StoredIncident[], { stored, nowMs }: Conte
     startedAtMs: BigInt(Math.round(first.startedAtMs)),
     endedAtMs: BigInt(isOver ? Math.round(Math.max(...parts.map(({ endedAtMs }) => endedAtMs))) : 0),
     count: first.count,
-    failure: failureText(first, parts) + (mayBeOlder(first) ? " That may have begun before this time." : ""),
+    failure: failureText(first, parts) +
+      (mayBeOlder(first) ? " The incident may have begun earlier than shown." : ""),
     response: isUpdate
       ? rollbackText(parts[0], isOver)
       : sentences(parts, (part, who) => responseText(part, { who, it: parts.length > 1 ? who : "It" })),
@@ -110,26 +111,26 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
       return `Node ${node}, which ran ${who}, was shut down.`;
     case "agent-stopped":
       return visibility === Visibility.NONE && first.endedAtMs === 0
-        ? `Node ${node}, which ran ${who}, has not answered since the agents were stopped.`
+        ? `Node ${node}, which ran ${who}, has not responded since the agents were stopped.`
         : `The agent of node ${node}, which ran ${who}, was stopped.`;
     default:
       return visibility === Visibility.NONE
         ? `Node ${node}, which ran ${who}, went down at this time or later; no other node saw when.`
-        : `Node ${node}, which ran ${who}, stopped answering.`;
+        : `Node ${node}, which ran ${who}, stopped responding.`;
   }
 }
 
 /** Why a service does not fail over, as the end of a sentence. */
 const OBSTACLES: Partial<Record<Outcome, string>> = {
-  "pinned-folder": "its data is in a folder there",
-  "no-mirror": "its data is there and has no mirror",
+  "pinned-folder": "its data is in a bind mount on that node",
+  "no-mirror": "its data is on that node and has no mirror",
   "global-service": "each node has its own replica",
   "home-tie": "it depends on that machine",
   "named-node": "it is bound to that node",
   "restart-no": `its restart policy is "no"`,
   "agent-stopped": "the node was stopped on purpose",
   "respawn-off": "the agents run without --respawn-on-node-failure",
-  "ended": "it had ended before",
+  "ended": "it had already exited",
   "no-majority": "a failover needs more than half of the nodes",
 };
 
@@ -152,20 +153,20 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
       if (kind === "stalled") return `${it} continued without a restart.`;
       return isAboutNode(part)
         ? `${who} kept running there, and ${kind === "agent-stopped" ? "the agent" : node} came back.`
-        : "The check passed again later.";
+        : "The health check passed again later.";
     case "replaced":
       return `Other replicas took the place of ${who}.`;
     case "removed":
-      return `Then ${who} got stopped or removed.`;
+      return `Then ${who} got stopped or removed on purpose.`;
     case "node-failed":
       return `Then ${node} became unreachable.`;
     case "gave-up":
-      return `The cluster does not restart ${who} any more; "hypercore restart" does.`;
+      return `The cluster does not restart ${who} any more. To try again, run "hypercore restart".`;
     case "blocked":
       return `The cluster cannot start ${who} yet: ${detail}.`;
     default:
       if (kind === "unhealthy" && outcome === "restart-no") {
-        return "Until the check passes again, it gets requests only if no replica is healthy.";
+        return "Until the health check passes again, the replica gets requests only if no replica is healthy.";
       }
       if (kind === "stalled") {
         return `${it} ${
@@ -174,7 +175,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
       }
       if (!isAboutNode(part)) return "The cluster is restarting it.";
       if (kind === "agent-stopped" && outcome === "pending") {
-        return `The cluster switches ${who} to a mirror if the agent stays away.`;
+        return `If the agent stays down, the cluster will start ${who} on a node with a mirror of the data.`;
       }
       return outcome in OBSTACLES
         ? `The cluster waits for ${node} and does not start ${who} elsewhere, because ${OBSTACLES[outcome]}.`
@@ -185,7 +186,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
 function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident, isOver: boolean): string {
   if (servingRevision === 0) return "There was no earlier revision to roll back to.";
   if (isPartlyKept) {
-    return `Running services with data kept their new version; any others returned to revision ${servingRevision}.`;
+    return `Running services with data kept their new version; the other services were rolled back to revision ${servingRevision}.`;
   }
   if (!isOver) return `The cluster is rolling back to revision ${servingRevision}.`;
   return outcome === "recovered"
@@ -201,7 +202,7 @@ function updateImpactText(parts: readonly StoredIncident[], { stored, nowMs }: C
   if (isStoppedByClient) {
     return "The project was stopped in Docker for the migration. That downtime was not measured.";
   }
-  if (servingRevision === 0) return "Nothing had served before.";
+  if (servingRevision === 0) return "There was no outage, because no earlier revision was running.";
   if (parts.some(({ hasGap, isNoticedLate }) => hasGap || isNoticedLate)) return NOT_OBSERVED;
   const hasOtherOutage = stored.some((other) =>
     other.subject === subject && outageOf(other, nowMs) > 0 &&
@@ -228,11 +229,12 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
   return [
     sentences(
       down.filter(isUnchecked),
-      (_, who) => `Without a health check, the program's own start is not counted for ${who}.`,
+      (_, who) =>
+        `Without a health check, the downtime of ${who} does not include the time that the program needs to start.`,
     ),
     sentences(down.filter(({ unattendedMs }) => unattendedMs > 0), unattendedText),
     isOneSided &&
-    "That is the view of nodes without a majority; if only the network was split, the others may have served.",
+    "This was recorded by nodes without a majority. If only the network was split, the other nodes may have kept serving.",
   ].filter(Boolean).join(" ");
 }
 
@@ -260,8 +262,8 @@ function outageText(part: StoredIncident, nowMs: number): string {
   }${count > 1 ? " in all" : ""}${isOver ? "" : " so far"}`;
   if (kind === "agent-stopped" && (outcome === "recovered" || !isOver)) {
     return hasHttp
-      ? `no answer to HTTP for ${time}`
-      : "may still serve, because containers outlive their agent";
+      ? `no response to HTTP requests for ${time}`
+      : "may still serve, because containers keep running without the agent";
   }
   return `${kind === "unhealthy" ? "no healthy replica" : "down"} for ${time}`;
 }
@@ -274,9 +276,9 @@ function isUnchecked({ kind, hasHealthCheck, downSinceMs, outcome }: StoredIncid
 
 /** The writes to a mirror show that the machine ran, but not that the program did. */
 function unattendedText({ unattendedMs }: StoredIncident): string {
-  return `Not counted: ${
+  return `The downtime does not include ${
     durationText(unattendedMs, Math.round)
-  } in which the machine ran without its agent, so that a crash would not have been seen.`;
+  } in which the machine ran without its agent. A crash in that time would not have been noticed.`;
 }
 
 function outageOf({ outageMs, downSinceMs }: StoredIncident, nowMs: number): number {

@@ -76,9 +76,9 @@ Deno.test("a failing health check gives a lower bound, and never its output", ()
   const witness = well().sees(10, {
     web: [replica({ health: "unhealthy", healthReason: "exit code 2: password hunter2" })],
   });
-  assert.match(told(witness, 20)[0], /it gets requests only if no replica is healthy/);
+  assert.match(told(witness, 20)[0], /the replica gets requests only if no replica is healthy/);
   assert.deepEqual(told(witness.sees(100.9, { web: [replica()] })), [
-    `10-100 "web" failed its health check on node n1: exit code 2. The check passed again later. ` +
+    `10-100 "web" failed its health check on node n1: exit code 2. The health check passed again later. ` +
     `web: no healthy replica for at least 1 min 30 s.`,
   ]);
   assert.equal(
@@ -105,7 +105,7 @@ Deno.test("the outage of a dead node begins when it was last heard", () => {
   assert.deepEqual(
     told(witness.sees(120, { web: [replica({ node: "n2" })], db: [replica({ ...db, node: "n3" })] })),
     [
-      `100-120 Node n1, which ran "db" and "web", stopped answering. The cluster started "db" on n3, with the mirrored data. ` +
+      `100-120 Node n1, which ran "db" and "web", stopped responding. The cluster started "db" on n3, with the mirrored data. ` +
       `The cluster started "web" on n2. db: down for up to 20 s. web: down for up to 12 s.`,
     ],
   );
@@ -115,7 +115,7 @@ Deno.test("without a failover, an incident says why, and lasts until the node re
   const witness = well().sees(108, { web: [replica({ absence: down, request: volume })] });
   assert.match(
     told(witness, 200)[0],
-    /waits for n1 and does not start "web" elsewhere, because its data is there and has no mirror/,
+    /waits for n1 and does not start "web" elsewhere, because its data is on that node and has no mirror/,
   );
   assert.match(
     told(witness.restarts().sees(580, { web: [replica({ request: volume, startedAtMs: 570_000n })] }))[0],
@@ -126,7 +126,7 @@ Deno.test("without a failover, an incident says why, and lasts until the node re
   });
   assert.match(
     told(alone, 200)[0],
-    /needs more than half of the nodes.* the view of nodes without a majority/,
+    /needs more than half of the nodes.* recorded by nodes without a majority/,
   );
 });
 
@@ -159,7 +159,7 @@ Deno.test("the restart of an agent is an incident only for HTTP that no other re
     .sees(14, { web: [replica()], db: [replica(db)] });
   assert.deepEqual(told(witness), [
     `10-14 The agent of node n1, which ran "web", was stopped. "web" kept running there, and the agent came back. ` +
-    `web: no answer to HTTP for about 4 s.`,
+    `web: no response to HTTP requests for about 4 s.`,
   ]);
 });
 
@@ -198,7 +198,10 @@ Deno.test("a failed update claims no outage only if none can have happened", () 
   const failed = { revision: 2, phase: "failed", problem: "it crashed" };
   const web = [replica()];
   const unobserved = well().sees(10, { web }, rolling).restarts().sees(50, { web }, rolling);
-  assert.match(told(unobserved.sees(60, { web }, failed))[0], /a part of this time was not observed.$/);
+  assert.match(
+    told(unobserved.sees(60, { web }, failed))[0],
+    /no node was watching during a part of this incident.$/,
+  );
   const crashing = well().sees(10, { web }, rolling).sees(12, { web: [crashed(1)] }, rolling)
     .sees(20, { web: [replica({ crashes: 1, restarts: 1 })] }, failed);
   assert.match(told(crashing).join(), /The update caused no outage, but another incident/);
@@ -214,7 +217,10 @@ Deno.test("without a health check, an outage leaves out the start of the program
   const witness = well().sees(108, { web: [replica({ absence: down, health: "" })] }).sees(110, {
     web: [replica({ node: "n2", health: "" })],
   });
-  assert.match(told(witness)[0], /for up to 10 s. Without a health check, .* not counted for "web".$/);
+  assert.match(
+    told(witness)[0],
+    /for up to 10 s. Without a health check, the downtime of "web" does not include .* to start.$/,
+  );
 });
 
 Deno.test("the restart of an agent is no incident if its proxy serves on", () => {
@@ -275,14 +281,17 @@ Deno.test("after all agents were stopped, the outage counts from then, also with
   const unknown = { id: "w2", isAvailable: false };
   const witness = new Witness().sees(35, { web: [replica({ absence }), unknown] })
     .sees(35.1, { web: [replica(), unknown] });
-  assert.match(told(witness)[0], /^10-35 .* web: no answer to HTTP for up to 26 s.$/);
+  assert.match(told(witness)[0], /^10-35 .* web: no response to HTTP requests for up to 26 s.$/);
 });
 
 Deno.test("a replica that serves after an unobserved time may not have served during it", () => {
   const other = replica({ id: "w2", node: "n2" });
   const witness = new Witness().sees(200, { web: [replica({ absence: { ...down, isUnseen: true } }), other] })
     .sees(201, { web: [replica({ startedAtMs: 200_500n }), other] });
-  assert.match(told(witness)[0], /again. No outage was seen, but a part of this time was not observed.$/);
+  assert.match(
+    told(witness)[0],
+    /again. No outage was seen, but no node was watching during a part of this incident.$/,
+  );
 });
 
 Deno.test("an update after a failover leaves the incident of the dead node as it is", () => {
@@ -306,7 +315,7 @@ Deno.test("the time in which a machine works without its agent is no outage", ()
   const witness = well().sees(221, { web: [replica({ absence: { ...down, workedMs: 220_000 } })] });
   assert.match(
     told(witness.sees(225, { web: [replica({ node: "n2" })] }))[0],
-    /up to 5 s\. Not counted: 2 min /,
+    /up to 5 s\. The downtime does not include 2 min /,
   );
 });
 
@@ -316,7 +325,7 @@ Deno.test("HTTP fails from the time at which the proxy of a stopped agent ends",
     .sees(611, { web: [replica({ absence: { ...absence, workedMs: 610_000 } })] });
   assert.match(
     told(witness.sees(640, { web: [replica()] }))[0],
-    /web: no answer to HTTP for about 30 s/,
+    /web: no response to HTTP requests for about 30 s/,
   );
 });
 

@@ -81,7 +81,8 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
   const ids = new Set(nodes.map(({ id }) => id));
   const needs = (why: string, nodeIds: readonly string[]) => {
     const others = someOf(nodeIds.map((id) => nodeName(snapshot, id)));
-    const reason = `${why} ${others}, which cannot be reached; bring that back, or name it as lost too`;
+    const reason =
+      `${why} ${others}, which cannot be reached; start each such node, or add its name to this command if it is lost too`;
     return refusal("precondition", someOf(nodes.map(({ name }) => name)), reason);
   };
   const loss = { snapshot, ids, needs };
@@ -91,7 +92,7 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
   const away = members.filter(({ id, life }) => life !== "live" && !ids.has(id)).map(({ id }) => id);
   const alive = members.filter(({ life }) => life === "live").length;
   if (!isMajority({ alive, known: alive + away.length })) {
-    throw needs("a majority of the remaining nodes requires", away);
+    throw needs("the remaining nodes are not a majority without", away);
   }
   const groups = groupPlans(loss);
   const others = snapshot.volumes.filter(({ register }) =>
@@ -125,7 +126,7 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       ...groups.flatMap(groupWarnings),
       ...downApplicationWarnings(snapshot, lost),
       ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application, project }) =>
-        `${application} loses its home; for a new one, run ${
+        `${application} loses its home node; to choose a new home node, run ${
           checkoutCommand(application, project)
         } as root on a node`
       ),
@@ -140,7 +141,7 @@ function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly 
     const affected = volumes.filter(({ id }) => lost.some(({ register }) => register.id === id));
     if (affected.length === 0) return [];
     const names = someOf(affected.map(({ name }) => name));
-    return `the application "${application}" is down, and its next "hypercore up" gets what this plan leaves of ${names}`;
+    return `the application "${application}" is down, but still owns ${names}; its next "hypercore up" starts with the data that is left after this plan`;
   });
 }
 
@@ -167,7 +168,11 @@ function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeIn
   );
   if (unfinished.length > 0) return unfinished;
   if (named.every(({ life }) => life !== "live")) return named;
-  throw refusal("precondition", name, "it is alive; drain it instead, or wait until its failure is detected");
+  throw refusal(
+    "precondition",
+    name,
+    `it is alive. To retire a running node, use "hypercore node remove". If it has just failed, wait until the cluster has noticed the failure`,
+  );
 }
 
 function groupPlans(loss: Loss): GroupPlan[] {
@@ -339,7 +344,9 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
   );
   return [
     ...isReplaced(register, atMs)
-      ? [`volume ${name} gets data BACK that a restore or failover had replaced`]
+      ? [
+        `volume ${name} goes BACK to data that an earlier restore or failover had replaced, because it has no other backup`,
+      ]
       : [],
     ...copies.map((copy) =>
       `volume ${name} has a copy that may be newer: ${copy.name} on ${copy.holderName}`
@@ -351,8 +358,8 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
 function mirrorWarnings({ register, mirror, stamp }: VolumePlan, outvoted: readonly Register[]): string[] {
   if (stamp !== undefined || !outvoted.includes(register)) return [];
   return [
-    `volume ${register.name} lacks the latest writes if the lost nodes kept writing ` +
-    `without ${mirror!.nodeName}`,
+    `volume ${register.name} may lack the latest writes, if the lost nodes kept writing ` +
+    `while they were cut off from ${mirror!.nodeName}`,
   ];
 }
 
@@ -361,7 +368,7 @@ function groupWarnings({ volumes }: GroupPlan): string[] {
   if (volumes.length < 2 || volumes.every(({ stamp }) => stamp === undefined)) return [];
   const names = someOf(volumes.map(({ register }) => register.name));
   return [
-    `volumes ${names} are used together, but their data may be of DIFFERENT moments; if they must match, restore a backup afterwards`,
+    `volumes ${names} are used together, but their data may be from DIFFERENT points in time; if they must match, restore a backup afterwards`,
   ];
 }
 
@@ -371,10 +378,10 @@ function obstacleOf({ request, isComplete, folderOwner }: WorkloadInfo): string 
   const node = namedNode(request);
   const anonymous = requestedVolumes(request).find(isAnonymous);
   if (folderOwner !== undefined) {
-    return `it mounts a folder of ${folderOwner}; ${again} once that has a new home`;
+    return `it mounts a managed directory of the application ${folderOwner}; ${again} once ${folderOwner} has a new home node`;
   }
-  if (folder !== undefined) return `its folder ${folder} is gone; ${howToLeave(request)}`;
-  if (request.homeTie !== undefined) return `${request.homeTie.reason}; ${again} at its new home`;
+  if (folder !== undefined) return `its bind mount ${folder} was on the lost node; ${howToLeave(request)}`;
+  if (request.homeTie !== undefined) return `${request.homeTie.reason}; ${again} on its new home node`;
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
   if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;

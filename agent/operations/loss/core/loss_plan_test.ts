@@ -29,7 +29,7 @@ Deno.test("only nodes that are named and not alive are declared lost", () => {
   assert.throws(() => planLoss(scene, ["n1", "n3"]), /"n3" lost: it is alive/);
   assert.throws(
     () => planLoss(scene, ["n1"]),
-    /a majority of the remaining nodes requires n2, .* name it as lost too/,
+    /the remaining nodes are not a majority without n2, .* if it is lost too/,
   );
   assert(planLoss(scene, ["n1", "n2"]).overridesMajority);
   assert(!planLoss(sceneWithout(3, "n1"), ["n1"]).overridesMajority);
@@ -102,7 +102,7 @@ Deno.test("the plan says which workloads do not start again", () => {
   );
   assert.deepEqual(obstacles, [
     undefined,
-    "its folder /srv is gone",
+    "its bind mount /srv was on the lost node",
     "it may run only on n1",
     "no other node has its configuration",
   ]);
@@ -133,7 +133,7 @@ Deno.test("data that a restore has replaced returns only if there is no other", 
   scene.volume("c", { n2: [20, 15] }, restored);
   assert.deepEqual(agesOf(scene, "n1"), { a: 30, b: 1, c: 15 });
   assert.deepEqual(planLoss(scene, ["n1"]).warnings, [
-    "volume c gets data BACK that a restore or failover had replaced",
+    "volume c goes BACK to data that an earlier restore or failover had replaced, because it has no other backup",
   ]);
 });
 
@@ -180,7 +180,7 @@ Deno.test("an outdated copy comes before an older backup, if it is provably comp
   const aged = (minutes: number) => ({ mountId: "x", epoch: 3, counter: 4, atMs: NOW_MS - minutes * 60_000 });
   assert.match(outcome(aged(6)), /a backup is newer/);
   assert.match(outcome(incompleteStamp("y")), /partly overwritten/);
-  assert.match(outcome(undefined), /no stamp.* kept as ext4.img/);
+  assert.match(outcome(undefined), /no record that it is complete.* kept as the file ext4.img/);
   assert.equal(outcome(aged(4)), "n2");
   // In a group whose other volume has no copy, only if there is no backup of both.
   const chosen = (backupMs?: number) =>

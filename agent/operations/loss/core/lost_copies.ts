@@ -46,9 +46,11 @@ export function unusedCopies(
 ): string[] {
   return copiesOf(register).filter(({ nodeId }) => !ids.has(nodeId)).map((mirror) => {
     const stamp = usableStamp(mirror, { register, snapshot });
-    const why = typeof stamp === "string" ? stamp : "a backup is newer, or fits the other volumes better";
+    const why = typeof stamp === "string"
+      ? stamp
+      : "a backup is newer, or is closer in time to the data of the other volumes";
     return `the copy of volume ${register.name} on ${mirror.nodeName} is not used, because ${why}; ` +
-      `it is kept as ${KEPT_FILE} in a new volume`;
+      `the copy is kept as the file ${KEPT_FILE} in a new volume`;
   });
 }
 
@@ -79,9 +81,9 @@ function usableStamp(
   const node = snapshot.nodes.get(nodeId);
   const stamp = node?.stamps?.get(id);
   if (node?.life !== "live") return "that node is unreachable";
-  if (stamp?.isIncomplete) return "a catch-up has partly overwritten it";
+  if (stamp?.isIncomplete) return "an unfinished resync has partly overwritten it";
   if (!stamp?.counter || register.mirroring!.lineage === undefined) {
-    return "no stamp shows that it is complete";
+    return "there is no record that it is complete";
   }
-  return hasDiverged(stamp, register) ? "it has diverged" : stamp;
+  return hasDiverged(stamp, register) ? "it has diverged from the primary copy" : stamp;
 }

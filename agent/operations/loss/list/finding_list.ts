@@ -1,17 +1,23 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AbortScope } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import type { ClusterCheck, Look, Report } from "../cluster_check.ts";
-import { allAnswers } from "../core/answers.ts";
+import { allAnswers, type Answers, answersOf } from "../core/answers.ts";
 import { withCauses } from "../core/causes.ts";
 import { type Finding, type Identity, identityOf, isWrongNow } from "../core/finding.ts";
-import { compareFindings } from "../core/findings.ts";
+import { compareFindings, ownerOf } from "../core/findings.ts";
 import type { Snapshot } from "../core/snapshot.ts";
+import type { Snapshots } from "../snapshots.ts";
 import { withOutage } from "./outage_findings.ts";
 import { type Interest, ownFindings } from "./own_findings.ts";
 import type { ProbedFindings } from "./probed_findings.ts";
 
+/** Time that the nodes have to list their backups, in milliseconds. After it, the age of those backups may be reported as unknown. */
+const BACKUPS_TIMEOUT_MS = 2_000;
+
 export interface FindingListOptions {
+  snapshots: Pick<Snapshots, "addBackups">;
   check: Pick<ClusterCheck, "look" | "probe" | "outage" | "risks">;
   probed: ProbedFindings;
   log: Log;
@@ -49,11 +55,19 @@ export class FindingList implements AsyncDisposable {
     };
   }
 
+  /** Answers the three questions for the whole cluster. Waits for no other node, so a service that is failing over counts as down. */
+  answers(): Answers {
+    return answersOf(this.#look());
+  }
+
   /** Returns what is wrong now, and what happens next in an outage: in the whole cluster, or as far as it is of `interest`. */
   async present(interest: Interest | undefined, signal: AbortSignal): Promise<Report> {
     if (interest === undefined) this.#probeIfDue();
     const { findings, snapshot, applications } = this.#look();
-    const outage = await this.#options.check.outage(snapshot, signal);
+    const [outage] = await Promise.all([
+      this.#options.check.outage(snapshot, signal),
+      this.#addBackups(snapshot, { interest, signal }),
+    ]);
     return {
       findings: interest === undefined
         ? withOutage(findings, outage)
@@ -73,6 +87,18 @@ export class FindingList implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#probing;
+  }
+
+  /** Adds the times of the backups that are of `interest` to the snapshot, from the nodes that respond in time. */
+  async #addBackups(
+    snapshot: Snapshot,
+    { interest, signal }: { interest: Interest | undefined; signal: AbortSignal },
+  ): Promise<void> {
+    const workloads = snapshot.workloads.filter((each) => interest?.covers(ownerOf(each)) ?? true);
+    const volumes = new Set(workloads.flatMap(({ volumes }) => volumes));
+    using deadline = new AbortScope([signal], { timeoutMs: BACKUPS_TIMEOUT_MS });
+    await this.#options.snapshots.addBackups(snapshot, volumes, deadline.signal)
+      .catch(() => signal.throwIfAborted());
   }
 
   #look(): Look {

@@ -28,11 +28,12 @@ function site() {
     const nodes = new Map(scene.nodes.entries().map(([id, node]) => [id, { ...node, probe: undefined }]));
     return { ...scene, nodes, headcount: scene.headcount, nowMs: Date.now() };
   };
+  const snapshots = { take, addBackups: () => Promise.resolve() };
   const probed = new ProbedFindings(Date.now());
   const check = new ClusterCheck(fake<ClusterCheckOptions>({
     probed,
     config: {},
-    snapshots: { take, addBackups: () => Promise.resolve() },
+    snapshots,
     homes: { nodes: () => [], former: () => [] },
     inventory: { down: () => new Map() },
     appStates: { list: () => [shop] },
@@ -48,7 +49,7 @@ function site() {
     },
     network: { client: fakeClients(LossPeerService, (id) => ({ probe: probe(id) })) },
   }));
-  const list = new FindingList({ check, probed, log: silentLog });
+  const list = new FindingList({ snapshots, check, probed, log: silentLog });
   const wrong = () => list.assess().findings.map((each) => identityOf(each).trim());
   const isOver = (topic: string, subject: string, isProbed = false) =>
     list.assess().isOver({ topic, subject, isProbed });

@@ -66,10 +66,10 @@ export interface RemovalPlan {
 }
 
 const ENDINGS = {
-  job: "is a job, whose end is awaited",
-  global: "ends, because its service is global",
+  job: "is a job, and the removal waits until it has finished",
+  global: "stops without a replacement, because its service runs one replica on each node",
   stopped: `stays stopped, and gets a new container at "hypercore start"`,
-  ended: "has ended, and is deleted with its log",
+  ended: "has exited, and is deleted with its log",
 };
 
 /** Plans the removal of a live node. */
@@ -81,9 +81,9 @@ export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
   const scene = { snapshot, own, self, others };
   for (const { application, folders, project } of own.homes ?? []) {
     plan.obstacles.push(
-      `${application} has ${
+      `${application} has managed directories on this node (${
         someOf(folders.map(({ path }) => path))
-      } covered on it; make another node its home with ` +
+      }); to make another node the application's home node, run ` +
         `${checkoutCommand(application, project)} there; or, ${adviseEndOfHome(self.name)}`,
     );
   }
@@ -96,7 +96,7 @@ export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
   planData(plan, scene);
   if (others.length === FAILOVER_NODES - 1) planTwoNodes(plan, snapshot);
   plan.changes.push(
-    `node ${self.name} (${self.id}) leaves for good, and its address serves no more requests`,
+    `node ${self.name} (${self.id}) leaves the cluster for good, and no longer serves requests at its address`,
   );
   return plan;
 }
@@ -108,7 +108,7 @@ export function remainingNodes({ nodes }: Snapshot, nodeId: string): NodeInfo[] 
 
 /** Returns the way out for a node that does not answer. */
 export function ifUnreachable(name: string): string {
-  return `bring it back, or if it does not return, ${adviseNodeLost(name)}`;
+  return `bring it back, or if it is gone for good, ${adviseNodeLost(name)}`;
 }
 
 interface Scene {
@@ -123,7 +123,9 @@ function memberObstacles(snapshot: Snapshot, self: NodeInfo): string[] {
   const obstacles = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(
     ({ id, name, life, tags }) => {
       if (life === "live") {
-        return tags[TAG.removing] ? `node ${name} is being removed; wait until that has ended` : [];
+        return tags[TAG.removing]
+          ? `node ${name} is being removed; wait until that removal has finished`
+          : [];
       }
       if (life !== "revoked") return `node ${name} is unreachable; ${ifUnreachable(name)}`;
       const holds = snapshot.volumes.some(({ register }) => register.holder === id);
@@ -160,7 +162,7 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
       const broken = checks.map((check) => check(node)).find(Boolean);
       if (broken !== undefined) return broken;
       if (why !== undefined) {
-        return { reason: `no other node can store it (${node.name}: ${why})`, remedy: "add a node" };
+        return { reason: `no other node can store its data (${node.name}: ${why})`, remedy: "add a node" };
       }
       if (active.length > 0 && (milliCpus < needed.milliCpus || memoryMib < needed.memoryMib)) {
         return noRoom(needed);
@@ -180,18 +182,20 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
     const to = tie ? undefined : ranked.find((node) => refusalOf(node) === undefined);
     if (to === undefined) {
       const { reason, remedy } = tie ?? refusalOf(ranked[0])!;
-      plan.obstacles.push(`${subject} cannot leave: ${reason}; ${remedy}`);
+      plan.obstacles.push(`${subject} cannot move to another node: ${reason}; ${remedy}`);
     } else if (active.length > 0) {
       free.get(to)!.milliCpus -= needed.milliCpus;
       free.get(to)!.memoryMib -= needed.memoryMib;
       for (const { name } of active) {
-        plan.changes.push(`${name} moves${volumes.length > 0 ? ` with volume ${someOf(volumes)}` : ""}`);
+        plan.changes.push(
+          `${name} moves to another node${volumes.length > 0 ? ` with volume ${someOf(volumes)}` : ""}`,
+        );
       }
     } else if (volumes.length > 0) {
       plan.transfers.push({ names: volumes, to });
       for (const name of volumes) {
         owners.push({ owner: ownerByName(name), nodeId: to.id });
-        plan.changes.push(`volume ${name}, with which nothing runs, moves`);
+        plan.changes.push(`volume ${name}, which no running workload uses, moves to another node`);
       }
     }
   }
@@ -218,13 +222,13 @@ function tieOf(
   self: NodeInfo,
 ): Obstacle | undefined {
   if (folder !== undefined) {
-    return { reason: `its data is in the folder ${folder} of ${self.name}`, remedy: howToLeave(request) };
+    return { reason: `its data is in the bind mount ${folder} on ${self.name}`, remedy: howToLeave(request) };
   }
   if (request.homeTie !== undefined) return { reason: tieText(request.homeTie), remedy: HOW_TO_UNTIE };
   if (stoppedMember !== undefined) {
     return {
       reason: `${stoppedMember}, another member of its stateful set, is stopped`,
-      remedy: `start that, or run "hypercore move ${name}" if both may be down at once`,
+      remedy: `start ${stoppedMember}, or run "hypercore move ${name}" if both may be down at once`,
     };
   }
   // A move overrides `--node`, but nothing changes a schedule.
@@ -236,7 +240,7 @@ function tieOf(
 function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: Scene): void {
   for (const { name } of own.volumes.filter(({ isMissing }) => isMissing)) {
     obstacles.push(
-      `the data of volume ${name} is missing; "hypercore volume remove --lost ${name}" gives up that data`,
+      `the data of volume ${name} is missing; "hypercore volume remove --lost ${name}" discards that data`,
     );
   }
   for (const { register, register: { name } } of snapshot.volumes) {
@@ -246,7 +250,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
     const unable = others.filter(({ id }) => !hasCopy(id) && own.copyRefusals.has(id));
     const able = others.length - unable.length;
     const why = unable.length > 0 ? ` (${unable[0].name}: ${own.copyRefusals.get(unable[0].id)})` : "";
-    if (able >= wanted) changes.push(`the copy of volume ${name} is replaced`);
+    if (able >= wanted) changes.push(`the copy of volume ${name} is replaced by a new copy on another node`);
     else {
       obstacles.push(
         `volume ${name} needs ${wanted} copies, but only ${able} of the other nodes can store one${why}; ` +
@@ -259,26 +263,29 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   );
   for (const name of others.length === 1 ? existing : []) {
     obstacles.push(
-      `the backups of volume ${name} need a second node; add one, or delete them with "hypercore volume remove --backups ${name}"`,
+      `the backups of volume ${name} must be stored on a second node, but only one node would remain; add a node, or delete them with "hypercore volume remove --backups ${name}"`,
     );
   }
-  for (const { name } of own.backups) changes.push(`the backups of volume ${name} move`);
+  for (const { name } of own.backups) changes.push(`the backups of volume ${name} move to another node`);
   const isRunnable = others.some(({ tags }) => tags[TAG.arch] === self.tags[TAG.arch]);
   for (const name of new Set(own.images.map(({ imageRef }) => imageRef))) {
     if (isRunnable) changes.push(`image ${name} is kept on another node`);
     else {obstacles.push(
-        `no other node has the architecture of image ${name}; add one, or delete the image with "hypercore image remove ${name}" on ${self.name}`,
+        `no other node has the CPU architecture of image ${name}; add such a node, or delete the image with "hypercore image remove ${name}" on ${self.name}`,
       );}
   }
 }
 
 function planTwoNodes({ changes, obstacles }: RemovalPlan, { volumes }: Snapshot): void {
   const names = volumes.filter(({ register }) => isMirrored(register)).map(({ register }) => register.name);
-  if (names.length === 0) changes.push("two nodes remain: if one of them fails, the other is NO majority");
-  else {
+  if (names.length === 0) {
+    changes.push(
+      "only two nodes remain: if one of them fails, there is NO failover, because the other is not a majority",
+    );
+  } else {
     obstacles.push(
       `volume ${someOf(names)} could no longer fail over, which needs three nodes; add a node first, ` +
-        `or do without: "hypercore volume set NAME --copies 1", which deletes the mirrors`,
+        `or delete the mirrors with "hypercore volume set NAME --copies 1"`,
     );
   }
 }

@@ -20,7 +20,7 @@ function user(request: Parameters<Scene["run"]>[1], fields: Partial<User> = {}):
 
 Deno.test("a removal is refused for a workload that no other node can run", () => {
   const obstacle = (...users: User[]) => plan(new Scene(2), { users }).obstacles.join();
-  assert.match(obstacle(user({}, { folder: "/srv/db" })), /folder \/srv\/db of n1; .*copy the data/);
+  assert.match(obstacle(user({}, { folder: "/srv/db" })), /bind mount \/srv\/db on n1; .*copy the data/);
   assert.match(obstacle(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
   assert.match(obstacle(user({}, { stoppedMember: "db2" })), /db2, another member .* is stopped; start/);
   assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB of free memory/);
@@ -45,7 +45,7 @@ Deno.test("a removal is refused if too few nodes remain for copies or backups", 
   const copyRefusals = new Map([["n4", "it only votes"]]);
   assert.match(plan(scene, { copyRefusals }).obstacles.join(), /pg needs 3 copies.*n4: it only votes/);
   pair.volume("pg", { n2: [1] });
-  assert.match(plan(pair).obstacles.join(), /backups of volume pg need a second node/);
+  assert.match(plan(pair).obstacles.join(), /backups of volume pg must be stored on a second node/);
 });
 
 Deno.test("unused volumes go where their stopped service can run, or stay together", () => {
