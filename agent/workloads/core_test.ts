@@ -294,7 +294,7 @@ Deno.test("a replica and its successor are never admitted to write to one folder
   };
   ledger.reserve("old", writer("/srv/db"));
   for (const successor of [writer("/srv/db/wal"), writer("/srv/db", { service: "renamed", slotId: "b" })]) {
-    assert.match(ledger.refusal(successor)!.message, /folder "\/srv\/db.*" belongs to old/);
+    assert.match(ledger.refusal(successor)!.message, /directory "\/srv\/db.*" belongs to old/);
   }
   const others = [
     writer("/srv/db2"),

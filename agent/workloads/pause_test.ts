@@ -20,7 +20,7 @@ Deno.test("rule 8: a workload is paused for a limited time, and then continues",
   await failed;
   await settle();
   assert.equal(engine.paused.size, 0);
-  await assert.rejects(manager.whilePaused("000000000009", () => Promise.resolve()), /it has ended/);
+  await assert.rejects(manager.whilePaused("000000000009", () => Promise.resolve()), /it has exited/);
 });
 
 Deno.test("work fails if its pause has ended without the agent", async () => {

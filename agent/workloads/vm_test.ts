@@ -142,7 +142,7 @@ Deno.test("a VM that is killed while it is suspended says so at once, and boots 
   await using node = started;
   node.engine.exit(workload.id, 137);
   await settle();
-  const lost = "lost its memory, because its virtual machine has ended with exit code 137";
+  const lost = "lost its memory, because its virtual machine exited with code 137";
   assert.deepEqual([workload.phase, workload.record.lastSleep], ["sleeping", lost]);
   // The deletion of its task removes the file.
   assert.equal((await node.engine.get(workload.id)).status, "no-task");

@@ -92,7 +92,7 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
     engine.exit((await containers()).find(({ image }) => image === "job:1")!.id, 3);
     await until(
       "the rollout fails",
-      async () => /"job": it exited with code 3/.test(await cli("apps shop")),
+      async () => /"job": it stopped with exit code 3/.test(await cli("apps shop")),
     );
   });
   await t.step("down spares other profiles, unless it is given only the project's name", async () => {

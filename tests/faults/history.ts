@@ -31,7 +31,7 @@ export interface Announcement {
 /** A command that may bring back or delete data. */
 export interface Command {
   beganMs: number;
-  /** Time at which it exited with code 0; absent if it did not. */
+  /** Time at which it stopped with exit code 0; absent if it did not. */
   confirmedMs?: number;
   /** Time at which the cluster had converged after it; absent until then. A command that failed may take effect until then. */
   settledMs?: number;

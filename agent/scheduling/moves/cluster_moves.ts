@@ -536,7 +536,7 @@ function companionsOf(companions: readonly Moved[] = []): Companion[] {
 /** Returns why the process of an instance has ended. */
 function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
   return reason || exitReason ||
-    (exitCode === undefined ? `it is ${status}` : `it exited with code ${exitCode}`);
+    (exitCode === undefined ? `it is ${status}` : `it stopped with exit code ${exitCode}`);
 }
 
 /** Returns the error of a move that has failed. */

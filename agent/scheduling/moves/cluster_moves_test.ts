@@ -62,7 +62,7 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
     }])
       .groupHealthFailure([web], WATCH);
   assert.equal(await time.run(after(2)), undefined);
-  assert.equal(await time.run(after(3)), "shop/web.1: it exited with code 1");
+  assert.equal(await time.run(after(3)), "shop/web.1: it stopped with exit code 1");
 });
 
 Deno.test("a group that moves back takes along a member that has started meanwhile", async () => {

@@ -37,7 +37,7 @@ Deno.test("a holder sends volumes only to their home, and not during other work"
   rollout.phase = "done";
   for (const kind of ["backup", "restore"] as const) {
     using _work = operations.begin("blog_db", { kind });
-    assert.equal(await ask(), `its ${kind} has ended`);
+    assert.equal(await ask(), `its ${kind} has finished`);
   }
   assert(await ask("n3"));
   using _comparison = operations.begin("blog_db", { kind: "comparison" });

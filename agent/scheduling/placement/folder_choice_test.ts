@@ -79,7 +79,7 @@ Deno.test("with one replica per node, each keeps a node of its own", () => {
 Deno.test("data on an unreachable node, or on two nodes, is refused with the way out", () => {
   assert.throws(
     () => choice("/srv/db", replica("db"), use("n4")),
-    /folder "\/srv\/db" is on "n4", which is unreachable; .*"node.hostname == NODE"/,
+    /directory "\/srv\/db" is on "n4", which is unreachable; .*"node.hostname == NODE"/,
   );
   const uses = [use("n1"), use("n2")];
   assert.throws(() => choice("/srv/db", replica("db"), ...uses), /is on "n1" and "n2"; choose one with/);

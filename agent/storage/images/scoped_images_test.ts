@@ -70,7 +70,7 @@ Deno.test("a load with a scope ends when the disk is down to its reserve", async
     const free = { bytes: 50, inodes: 50 }, load = loader({ free, work: new Promise(() => {}) });
     const refused = assert.rejects(load("hypercore.internal/shop/web"), {
       code: "exhausted",
-      message: /reserve/,
+      message: /too little free space/,
     });
     await time.tick(1_000);
     free[resource] = 4;

@@ -181,8 +181,8 @@ Deno.test("an HTTP registry that refuses or times out counts as disconnected", a
   await client.health(signal);
   await client.register("{}", signal);
   server.setHealthy(false);
-  await assert.rejects(client.health(signal), /it answers \/health with status 503/);
-  await assert.rejects(client.register("{}", signal), /it answers \/register with status 503/);
+  await assert.rejects(client.health(signal), /it responded to \/health with status 503/);
+  await assert.rejects(client.register("{}", signal), /it responded to \/register with status 503/);
   const aborted = AbortSignal.abort(new Error("stop"));
   await assert.rejects(client.health(aborted));
   const gone = httpRegistry();

@@ -213,7 +213,7 @@ async function requireUp(context: WorkloadContext, workload: Workload, signal: A
     await context.pause(HEALTH_POLL_MS);
   }
   const { status, exitCode } = await engine.get(workload.id);
-  if (status !== "running") throw refusal(workload, `its process exited with code ${exitCode}`);
+  if (status !== "running") throw refusal(workload, `its process stopped with exit code ${exitCode}`);
 }
 
 function refusal({ id }: Workload, reason: string): RuntimeError {

@@ -15,5 +15,5 @@ Deno.test("a move from Docker ends the project's Traefik, but no other inactive 
     );
   };
   assert.equal(problemWith("docker.io/library/traefik:v3"), undefined);
-  assert.match(problemWith("traefik/whoami")!, /would not run here/);
+  assert.match(problemWith("traefik/whoami")!, /this deployment does not include/);
 });

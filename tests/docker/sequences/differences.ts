@@ -23,42 +23,42 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
   text: "`up` never attaches, even without `-d`",
 }, {
   text:
-    "`up`, `start` and `restart` wait until the services are ready, and fail if one that is needed or was named fails",
+    "`up`, `start` and `restart` wait until the services are ready, and fail if a required service, or one that you named, fails",
   explains: (key, { command, hypercore, output }) =>
     key === "success" && hypercore.success === "false" && /restart$|report$/.test(command) &&
-    output.hypercore.includes('"report": it exited with code 1'),
+    output.hypercore.includes('"report": it stopped with exit code 1'),
   diverges: true,
 }, {
   text:
-    "`up` starts new replicas without data before it stops the old ones, and `restart` takes one at a time",
+    "For a service without data, `up` starts the new replicas before it stops the old ones. `restart` restarts one replica at a time.",
 }, {
   text:
-    "`up` keeps a service of which only the dependencies have changed, and replaces one whose small read-only files have",
+    "`up` does not recreate a service if only its dependencies have changed. It does recreate a service whose small read-only files have changed.",
   explains: (key, { docker, hypercore, output }) =>
     key === "web starts" && docker[key]?.includes("new") &&
     /^(= web +keep|~ web +(scale|update +depends_on))/m.test(output.hypercore) &&
     docker["web data"] === hypercore["web data"],
 }, {
   text:
-    "`up` refuses a new service that would write the data of a running orphan, also in a directory that was renamed",
+    "`up` rejects a new service that would write to the data of a running orphan, even if the data's directory was renamed",
   explains: (_key, { docker, output }) =>
     output.hypercore.includes("would write to the volume") &&
     Object.keys(docker).filter((key) => /^worker\d* runs$/.test(key)).length > 1,
   diverges: true,
 }, {
-  text: "A service that has ended runs again in a new container",
+  text: "A service that has exited runs again in a new container",
   explains: (key, { docker, hypercore }) =>
     /^(migrate|report) starts$/.test(key) && docker[key] === "again" && hypercore[key] === "new",
 }, {
-  text: "`start` fails for a service without a container, but not for such a dependency",
+  text: "`start` fails if the service has no container, but not if a dependency has none",
   explains: (_key, { command, output }) =>
     command.startsWith("start") &&
     /is missing dependency|has no container/.test(output.docker + output.hypercore),
   diverges: true,
 }, {
-  text: "`run` starts missing dependencies, but neither updates nor repeats any",
+  text: "`run` starts missing dependencies, but does not update dependencies or run them again",
 }, {
   text: "A missing image of a service with `build` is built, without first trying to pull its `image`",
 }, {
-  text: "`volumes_from` shares no path that only an image declares, and warns of that",
+  text: "`volumes_from` does not share a path that only the image declares, and prints a warning instead",
 }];

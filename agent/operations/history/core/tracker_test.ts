@@ -170,12 +170,12 @@ Deno.test("an update is an incident only if it fails, with the outage since its 
     begun().sees(20, { web: [replica({ id: "w2" })] }, { revision: 2, servingRevision: 2 }).incidents,
     [],
   );
-  const failed = { revision: 2, phase: "failed", problem: "it exited with code 3" },
+  const failed = { revision: 2, phase: "failed", problem: "it stopped with exit code 3" },
     witness = begun().sees(20, halted, failed);
   assert.match(told(witness, 21)[0], /^10- .* is rolling back to revision 1/);
   witness.sees(25, { web: [replica()] }, failed).restarts().sees(30, { web: [replica()] }, failed);
   assert.deepEqual(told(witness), [
-    `10-25 The update to revision 2 failed: it exited with code 3. The cluster rolled back to revision 1. ` +
+    `10-25 The update to revision 2 failed: it stopped with exit code 3. The cluster rolled back to revision 1. ` +
     `web: down for about 13 s.`,
   ]);
 });

@@ -207,6 +207,6 @@ function mayCreateData(
 export function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
   if (exitReason !== "") return exitReason;
   // A workload with exit code 0 is restarted only with the restart policy "always".
-  if (exitCode === 0) return "it exited with code 0; a job needs the restart policy on-failure";
-  return exitCode === undefined ? reason || "it has exited" : `it exited with code ${exitCode}`;
+  if (exitCode === 0) return "it stopped with exit code 0; a job needs the restart policy on-failure";
+  return exitCode === undefined ? reason || "it has exited" : `it stopped with exit code ${exitCode}`;
 }

@@ -100,7 +100,7 @@ Deno.test("a failed rollout stops only the new replicas", () => {
     assert.equal(bench.phase, "failed");
     assert.match(
       bench.latest!.value.problem,
-      /^replica 1 of "web": (it exited with code 1|it is unhealthy: exit code 1|no such image)$/,
+      /^replica 1 of "web": (it stopped with exit code 1|it is unhealthy: exit code 1|no such image)$/,
     );
     assert.deepEqual(bench.running, ["db.1 v1", "web.1 v1", "web.2 v1"]);
     assert.ok(!bench.log.some((step) => / v1$/.test(step) && !step.includes("new")), `${bench.log}`);
@@ -120,7 +120,7 @@ Deno.test("a replica that exits again and again fails soon, unless it may wait f
   });
   bench.advance(5_000);
   assert.equal(bench.phase, "failed");
-  assert.match(bench.latest!.value.problem, /"web": it was restarted 2 times: it exited with code 1$/);
+  assert.match(bench.latest!.value.problem, /"web": it was restarted 2 times: it stopped with exit code 1$/);
   const first = new AppBench();
   first.deploy({ web: { image: "web:needy" }, db: { image: "db:slow" } });
   first.advance(SETTLED_MS);

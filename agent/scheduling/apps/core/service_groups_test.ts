@@ -22,7 +22,7 @@ Deno.test("services of a group share the shortest backup interval, and a folder 
   assert.deepEqual([intervals(), tiedGroups(services)], [[60, 60, 60, undefined], []]);
   const { mounts } = services[1].template!;
   mounts.push({ ...mounts[0], type: "bind", source: "/srv/logs" });
-  assert.match(tiedGroups(services).join(), /^the folder of nginx also keeps php and cron from moving/);
+  assert.match(tiedGroups(services).join(), /^the bind mount of nginx also keeps php and cron from moving/);
 });
 
 Deno.test("services are not joined while a volume of an image is on another node", () => {
