@@ -44,6 +44,7 @@ import {
   type VolumePlan,
 } from "./core/loss_plan.ts";
 import { type ReceivedMove, resourcesOf, type Snapshot, someOf, type WorkloadInfo } from "./core/snapshot.ts";
+import { StartOrder } from "./start_order.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { addCopyReports, type CopyReportsOptions } from "./copy_reports.ts";
 
@@ -51,7 +52,7 @@ import { addCopyReports, type CopyReportsOptions } from "./copy_reports.ts";
 const ANSWER_MS = 4_000;
 /** Timeout of a call for a node's undecided moves, milliseconds. It waits for those that are just failing. */
 const MOVES_MS = 45_000;
-/** Maximum number of groups that are restored and started at once. */
+/** Maximum number of groups that are restored at once, and of workloads that are started at once. */
 const MAX_GROUPS = 8;
 /** Number of attempts to start a workload. The first can come before its node has learned of the revocation or the restore. */
 const MAX_STARTS = 3;
@@ -65,7 +66,7 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
   volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
   snapshots: Snapshots;
   inventory: Pick<AppInventory, "down">;
-  core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
+  core: Pick<ClusterCore, "arbiters" | "find" | "nodeName" | "replicas">;
   driver: Pick<CoreDriver, "tombstone">;
   membership: Pick<SerfMember, "participants" | "serf">;
   enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "isDenied">;
@@ -78,7 +79,7 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
   network: Pick<PeerNetwork, "peer" | "client">;
   registers: Pick<Registers, "records" | "read" | "change" | "force">;
   backupRecords: Pick<BackupRecords, "places" | "removePlace">;
-  requestRecords: Pick<RequestRecords, "storeFor" | "remove">;
+  requestRecords: Pick<RequestRecords, "storeFor" | "remove" | "dependenciesOf">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   states: Pick<StateFetcher, "catchUp">;
   locks: Pick<Locks, "take">;
@@ -96,6 +97,15 @@ export interface DeclareOptions extends OnBehalf {
 }
 
 type StepOptions = Omit<DeclareOptions, "goneIds">;
+
+/** What the groups of one declaration share. */
+interface GroupOptions extends StepOptions {
+  note: (text: string) => void;
+  order: StartOrder;
+  /** A workload that waits for a dependency holds neither of these, which that dependency may need. */
+  restores: Semaphore;
+  starts: Semaphore;
+}
 
 /**
  * Carries out an operator's decision that nodes will not return. Each step leaves in records and registers what the next one needs, so
@@ -167,11 +177,13 @@ export class NodeLoss {
         note(text);
         report({ text });
       }
-      const groups = new Semaphore(MAX_GROUPS);
+      const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
+      const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
       // Groups without volumes first: they are quick.
       await Promise.all(
         plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
-          groups.run(() => this.#continue(group, { report, signal, by: options.by, note }), signal)
+          this.#continue(group, { report, signal, by: options.by, note, order, restores, starts })
+            .finally(() => startingIn(group).forEach((workload) => order.finish(workload)))
         ),
       );
     } finally {
@@ -282,34 +294,17 @@ export class NodeLoss {
   /** Restores the volumes of a group, and starts its workloads. */
   async #continue(
     group: GroupPlan,
-    options: StepOptions & { note: (text: string) => void },
+    options: GroupOptions,
   ): Promise<void> {
     const { driver, core } = this.#options;
-    const { report, note, signal } = options;
+    const { report, order, restores, starts, signal } = options;
     const fail = (error: unknown) => {
       signal.throwIfAborted();
       report({ text: reasonOf(error), failed: true });
     };
-    const starting = group.workloads.flatMap(({ workload, obstacle }) =>
-      obstacle === undefined ? workload : []
-    );
     await using locks = new AsyncDisposableStack();
     try {
-      // A mirror may be taking over the same volumes.
-      for (const { state, volumes } of starting) {
-        if (volumes.length > 0) locks.defer(await this.#lock(`takeover/${state.id}`, signal));
-      }
-      for (const volume of group.volumes) {
-        const { register: { name }, mirror, stamp } = volume;
-        if (!await this.#takeAway(volume) || (stamp === undefined && !isGone(volume))) continue;
-        const text = stamp === undefined
-          ? `volume "${name}" was discarded, because it has no backup`
-          : `on ${mirror!.nodeName}, ${restoreNotice({ name, restoredAtMs: stamp.atMs })}`;
-        note(text);
-        report({ text });
-      }
-      for (const each of group.workloads) await this.#endMove(each, options);
-      await this.#restore(group, starting, options);
+      await restores.run(() => this.#recoverVolumes(group, { ...options, locks }), signal);
     } catch (error) {
       return fail(error);
     }
@@ -319,10 +314,43 @@ export class NodeLoss {
         driver.tombstone({ id: state.id, generation: state.generation });
       }
     }
-    for (const { workload, obstacle, isMoved } of group.workloads) {
+    const sorted = group.workloads.toSorted((a, b) => order.rankOf(a.workload) - order.rankOf(b.workload));
+    for (const { workload, obstacle, isMoved } of sorted) {
       if (isMoved) report({ text: `started ${workload.name} on ${core.nodeName(workload.nodeId!)}` });
-      else if (obstacle === undefined) await this.#start(workload, options).catch(fail);
+      else if (obstacle === undefined) {
+        await order.awaitDependencies(workload, {
+          onWait: ({ service, condition }) =>
+            report({ text: `${workload.name} starts once "${service}" is ${condition}` }),
+          signal,
+        });
+        await starts.run(() => this.#start(workload, options), signal).catch(fail);
+      }
+      order.finish(workload);
     }
+  }
+
+  /** Makes the volumes of a group available on a live node. Adds to `locks` what must be held until its workloads have started. */
+  async #recoverVolumes(
+    group: GroupPlan,
+    options: GroupOptions & { locks: AsyncDisposableStack },
+  ): Promise<void> {
+    const { report, note, locks, signal } = options;
+    const starting = startingIn(group);
+    // A mirror may be taking over the same volumes.
+    for (const { state, volumes } of starting) {
+      if (volumes.length > 0) locks.defer(await this.#lock(`takeover/${state.id}`, signal));
+    }
+    for (const volume of group.volumes) {
+      const { register: { name }, mirror, stamp } = volume;
+      if (!await this.#takeAway(volume) || (stamp === undefined && !isGone(volume))) continue;
+      const text = stamp === undefined
+        ? `volume "${name}" was discarded, because it has no backup`
+        : `on ${mirror!.nodeName}, ${restoreNotice({ name, restoredAtMs: stamp.atMs })}`;
+      note(text);
+      report({ text });
+    }
+    for (const each of group.workloads) await this.#endMove(each, options);
+    await this.#restore(group, starting, options);
   }
 
   /** Waits for a lock. Returns a function that releases it. */
@@ -458,6 +486,10 @@ export class NodeLoss {
     if (nodeId !== undefined) await requestRecords.remove(move?.from ?? nodeId, [id]);
     report({ text: `started ${name} on ${node}` });
   }
+}
+
+function startingIn({ workloads }: GroupPlan): WorkloadInfo[] {
+  return workloads.flatMap(({ workload, obstacle }) => obstacle === undefined ? workload : []);
 }
 
 export interface AbandonedVolumesOptions {
