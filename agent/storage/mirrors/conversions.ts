@@ -97,7 +97,11 @@ export class Conversions {
       );
     try {
       if (await this.insufficientMode() === undefined || !isUnused()) return;
-      await this.#turn.run(() => this.#remount());
+      await this.#turn.run(async () => {
+        // Throws while a program of the node is writing to the managed directory, whose open files the unmount would make fail.
+        using _sealed = await directories.covers?.seal([name]);
+        await this.#remount();
+      });
     } finally {
       for (const user of manager.usersOf(name)) this.#admitted.add(user);
     }
