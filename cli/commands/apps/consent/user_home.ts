@@ -25,6 +25,8 @@ const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
 interface Past {
   /** The home directory that it keeps unless its mounts tell another. */
   home?: string;
+  /** Whether `home` is stored for the latest deployment, and not a guess. */
+  isRemembered?: boolean;
   /** The host paths that its services have mounted, without symbolic links. */
   paths: readonly string[];
   /** Set if it has run in Docker, which has no containers of it any more. Every path that exists may then have been mounted. */
@@ -52,6 +54,14 @@ export async function readWithUserHome(
   const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
   // The sort is stable, so the preferred directory wins a tie.
   const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
+  // A file that only another home directory has must not move the mounts there.
+  const isDropped = (path: string) =>
+    past.home !== undefined && isWithin(path, realPath(past.home)) && !keptPaths(chosen).includes(path);
+  if (readings[0] instanceof UsageError && (past.isRemembered || past.paths.some(isDropped))) {
+    if (!isRead) throw readings[0];
+    const hint = printable(`~ still means ${past.home} for this application`, Infinity);
+    throw new UsageError(`${readings[0].message}; ${hint}`);
+  }
   if (chosen instanceof UsageError) throw chosen;
   return withNote(chosen, input);
 }
@@ -89,7 +99,8 @@ async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Prom
     return { paths: [], isDownInDocker: options.fromDocker };
   }
   // Version 0.4.0 remembered nothing, and took the variable HOME also under sudo.
-  return { home: (rememberedHome(project, io) ?? io.env("HOME")) || undefined, paths };
+  const remembered = rememberedHome(project, io);
+  return { home: (remembered ?? io.env("HOME")) || undefined, isRemembered: Boolean(remembered), paths };
 }
 
 /** Returns undefined if this machine remembers no deployment, and an empty text if the latest one used no home directory. */
