@@ -182,6 +182,8 @@ async function compareFiles(
   if (old.dev === present?.dev && old.ino === present.ino) return "same";
   if (old.isDirectory) return cause === "deleted" || await isEmptyDirectory(mounted) ? "none" : "some";
   // Editors save by replacing a file. Its old version only matters if it has changes that are newer than its successor.
-  const isSuperseded = cause === "deleted" && present !== undefined && old.mtime! <= present.mtime!;
+  // An empty file or a directory is no new version: it may stand in for a deleted database that only the container still has.
+  const isSuperseded = cause === "deleted" && present?.isFile && present.size > 0 &&
+    old.mtime! <= present.mtime!;
   return old.isFile && old.size > 0 && !isSuperseded ? "some" : "none";
 }

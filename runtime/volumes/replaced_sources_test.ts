@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { parseMountTable } from "./mount_table.ts";
-import { oldSourceOf } from "./replaced_sources.ts";
+import { findReplacedMounts, oldSourceOf } from "./replaced_sources.ts";
 
 const ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw";
 const DISK = "2 1 8:17 / /srv rw - ext4 /dev/sdb1 rw";
@@ -42,4 +42,23 @@ Deno.test("idle automounts, absent mirrors and unlisted mounts are not replaced"
   );
   assert.equal(oldSource("43:0 /data", { isInVolume: true }), undefined);
   assert.equal(oldSource("8:1 /other", { mountPoint: "/outside-of-its-root" }), undefined);
+});
+
+Deno.test("a deleted file counts as data unless a newer file with content has replaced it", async () => {
+  using stack = new DisposableStack();
+  const root = stack.adopt(Deno.makeTempDirSync(), (dir) => Deno.removeSync(dir, { recursive: true }));
+  const source = `${root}/new`;
+  Deno.writeTextFileSync(`${root}/old`, "rows");
+  const mount = { source, target: "/old", mountPoint: "/old", isReadOnly: false, isInVolume: false };
+  const task = parseMountTable(`9 8 8:1 ${source}//deleted /old rw - ext4 /dev/sda1 rw`);
+  for (const [content, hasFiles] of [["", true], ["edited", false]] as const) {
+    Deno.writeTextFileSync(source, content);
+    const [found] = await findReplacedMounts([mount], {
+      root,
+      startedAtMs: 0,
+      node: parseMountTable(ROOT),
+      task,
+    });
+    assert.equal(found.hasFiles, hasFiles);
+  }
 });
