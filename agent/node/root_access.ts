@@ -19,6 +19,7 @@ import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "../../run
 import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedFolder, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
@@ -141,6 +142,11 @@ export class RootAccess {
   /** The paths that the application's Compose files name for its mounts on this node. */
   get declaredPaths(): DeclaredPaths {
     return new DeclaredPaths(this.dataDir, this.application);
+  }
+
+  /** The file systems on which the host paths of all applications have been on this node. */
+  get sourceDisks(): SourceDisks {
+    return new SourceDisks(this.dataDir);
   }
 
   /** Returns the application's covered folders on this node, also those that wait for a deployment. */

@@ -4,6 +4,8 @@ import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { parseMountTable } from "../../runtime/volumes/mount_table.ts";
+import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import { until } from "../support/until.ts";
 import { startNodes } from "./nodes.ts";
 
@@ -166,6 +168,22 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await until("it runs", () => state() === "running");
   });
 
+  await step("a stopped service does not start beneath an unmounted disk", async () => {
+    await cli("stop db");
+    const table = parseMountTable(`2 1 8:17 / ${dir}/shop/db rw - ext4 /dev/sdb1 rw`);
+    await new SourceDisks(home.dataDir).record([`${dir}/shop/db`], table);
+    assert.match(await cli("up --yes", { code: 2 }), /^! ~\/shop\/db was on a file system at ~\/shop\/db;/m);
+    assert.match(await cli("start db", { code: 1 }), /its file system is not mounted at ~\/shop\/db/);
+    const { code, err } = await runCli(["up"], {
+      ...root,
+      terminal: true,
+      stdin: new Blob(["y\n"]).stream(),
+    });
+    assert.equal(code, 0, err);
+    await until("it runs", () => instances("shop-db")[0].workload.status === "running");
+    await cli("up");
+  });
+
   await step("run mounts a relative path beside the service's volume", async () => {
     project("mail", { store: { volumes: ["rows:/rows"] } });
     await cli("up");
@@ -302,6 +320,13 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     forgetHomes();
     assert.match(await cli("up --yes", sudo), /still mean ~\/root for "older", and not ~\/ann/);
     assert.deepEqual(placed("older"), ["n1 ~/root/older"]);
+    project("older", { db: { volumes: ["~/older:/data", "./logs:/logs"] } });
+    await cli("up --yes", asRoot);
+    // Only ann has this file, which must not give the service her empty ~/older.
+    project("older", { db: { volumes: ["~/older:/data", "./logs:/logs"], env_file: "~/notes.env" } });
+    assert.match(await cli("up --yes", { ...sudo, code: 2 }), /notes\.env.*; ~ still means ~\/root/);
+    forgetHomes();
+    assert.match(await cli("up --yes", { ...sudo, code: 2 }), /notes\.env.*; ~ still means ~\/root/);
     project("plain", { web: { environment: { DIRECTORY: "${HOME}" } } });
     await cli("up --yes", asRoot);
     forgetHomes();

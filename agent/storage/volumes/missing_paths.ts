@@ -1,18 +1,21 @@
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { isPublicPath } from "../../../runtime/volumes/names.ts";
+import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 
 /**
  * Throws `unavailable` while a mount lacks a path that only its user may create. A disk may be mounted late, or a folder be set aside for
- * a moment, and a database must not start afresh then.
+ * a moment, and a database must not start afresh then. The empty directory beneath an unmounted disk counts as missing too.
  */
 export async function requirePaths(
   mounts: readonly ContainerMount[],
-  store: Pick<VolumeStore, "dataPath">,
+  { store, sourceDisks }: { store: Pick<VolumeStore, "dataPath">; sourceDisks: SourceDisks },
 ): Promise<void> {
   for (const mount of mounts) {
     if (mount.type === "bind" && !mount.createsSource && !isPublicPath(mount.source)) {
+      await requireDisk(mount.source, sourceDisks);
       if (await isMissing(mount.source)) throw absence(mount.source);
     } else if (mount.type === "volume" && mount.awaitsSubpath && mount.subpath) {
       const root = store.dataPath(mount.name);
@@ -22,6 +25,17 @@ export async function requirePaths(
       }
     }
   }
+}
+
+/** A directory with files is accepted, because the owner may have moved them off the disk. */
+async function requireDisk(path: string, disks: SourceDisks): Promise<void> {
+  const mountPoint = await disks.unmountedAt(path);
+  if (mountPoint === undefined || !await isEmptyDirectory(path)) return;
+  throw new RuntimeError(
+    "unavailable",
+    `Cannot mount "${path.slice(0, 256)}": its file system is not mounted at ${mountPoint.slice(0, 256)}; ` +
+      'mount it, or run "hypercore up" to use the empty directory',
+  );
 }
 
 /** Whoever mounts the path reports other errors, and refuses symbolic links. */

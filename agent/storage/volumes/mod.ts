@@ -9,6 +9,7 @@ import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts"
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VOLUMES_DIR, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { RecordFile } from "../../cluster/records/record_file.ts";
@@ -43,6 +44,7 @@ export function openVolumes(
   { config, nodeId, fence, users, interrupt, evict, reclaim, log }: VolumesOptions,
 ): NodeVolumes {
   return new NodeVolumes({
+    sourceDisks: new SourceDisks(config.dataDir),
     store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
     nodeId,
     nodeName: config.nodeName,

@@ -16,6 +16,7 @@ import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
+import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
@@ -43,6 +44,7 @@ const DELETE_MS = 2_000;
 
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
+  sourceDisks: SourceDisks;
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
   diskReserve: number;
   reclaim?: Reclaim;
@@ -201,7 +203,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         await this.requireCurrent(mounts.filter(({ type }) => type !== "bind"), signal);
       }
       const resolved = await this.#resolve(mounts, application);
-      if (takenFrom === undefined) await requirePaths(resolved, store);
+      if (takenFrom === undefined) await requirePaths(resolved, this.#options);
       return { mounts: resolved, undo };
     } catch (error) {
       await undo();
@@ -219,7 +221,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.#requireLive(mounts);
     await requireAll(volumeNames(mounts));
     await requireAll(await this.#restOfGroup(mounts));
-    await requirePaths(mounts, this.#options.store);
+    await requirePaths(mounts, this.#options);
   }
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */

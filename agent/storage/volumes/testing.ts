@@ -5,6 +5,7 @@ import type { Deadlines, Fence } from "../../../runtime/container/fence.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { MemoryMeasures, memoryStore } from "../../cluster/records/testing.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
@@ -147,6 +148,7 @@ export async function volumeScene() {
       ...common,
       nodeName: nodeId,
       store,
+      sourceDisks: new SourceDisks(dir),
       allowlist: new Allowlist({ dataDir: dir, allowedMounts: [`${dir}/open`] }),
       diskReserve: 0,
       fence: new MemoryFence(),

@@ -23,6 +23,7 @@ import type { DeployOptions, Mounting } from "./deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
+import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
 import { knownFolders } from "./mounts/known_folders.ts";
@@ -79,7 +80,9 @@ export async function startServiceJob(
   await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });
   const mounts = await planJobMounts(mounting);
+  await confirmUnmountedDisks(mounts.rows, mounting);
   await askForJob(mounts, { ...mounting, flags });
+  await recordDisks(mounts.rows, mounting);
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   const code = await provide(read, { name, dependencies, action, options, api, io });

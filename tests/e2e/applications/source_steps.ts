@@ -70,8 +70,10 @@ export async function sourceSteps(
     }
     assert.equal(await read("/disk/row"), "disk");
     await agent.ok("stop", "site/web");
-    await ok("up");
-    assert.equal(await read("/disk/row"), "beneath");
+    const { code, err } = await cli("up", "--yes");
+    assert.equal(code, 2, err);
+    assert.match(err, /^! \S+site-disk was on a file system at \S+site-disk;/m);
+    web.volumes.pop();
   });
 
   await t.step(

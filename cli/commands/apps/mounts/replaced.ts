@@ -12,9 +12,12 @@ import { Semaphore } from "../../../../runtime/lib/locks.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
-import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
-import type { Paragraph } from "../question.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment, Mounting } from "../deployment.ts";
+import { insist, type Paragraph } from "../question.ts";
+import type { PathRow } from "./decide.ts";
+import { rowsAtHome } from "./real_paths.ts";
+import { rootAccess } from "./root.ts";
 
 /** Maximum number of replicas that are inspected at the same time. */
 const MAX_PARALLEL = 16;
@@ -99,6 +102,40 @@ export function requireMounted(
       `If the service should use what is at that path now, first run "hypercore stop ${application}/${service}"`,
     Infinity,
   ));
+}
+
+/** Asks, despite `--yes`, if the application has had one of its paths on a file system that is unmounted now. Throws like {@linkcode insist}. */
+export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
+  const { known, options, action, io } = mounting;
+  const lines = [];
+  for (const path of deployedPaths(rows, mounting)) {
+    if (!known.folders?.rootMounts.some(({ mount }) => mount!.source === path)) continue;
+    const mountPoint = await rootAccess(mounting)?.sourceDisks.unmountedAt(path);
+    if (mountPoint === undefined) continue;
+    lines.push(
+      `! ${path} was on a file system at ${mountPoint}; its services get the directory beneath that`,
+    );
+  }
+  if (lines.length === 0) return;
+  await insist(formatLines(lines), {
+    reason: "a file system was unmounted",
+    advice: "mount it again, or repeat this command in a terminal to use the directory beneath",
+    isDryRun: options.dryRun,
+    action,
+    io,
+  });
+}
+
+/** Stores on which file systems the paths of the deployed services are. */
+export async function recordDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
+  await rootAccess(mounting)?.sourceDisks.record(deployedPaths(rows, mounting));
+}
+
+function deployedPaths(rows: readonly PathRow[], mounting: Mounting): string[] {
+  const { services } = mounting;
+  return rowsAtHome(rows, mounting)
+    .filter(({ mounts }) => services.length === 0 || mounts.some(({ service }) => services.includes(service)))
+    .map(({ facts }) => facts!.realPath);
 }
 
 function paragraphOf(stale: readonly StaleMount[]): Paragraph | undefined {

@@ -16,6 +16,7 @@ import { offerHttps } from "../https_offer.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { allowPaths, createPaths, recordDeclaredPaths } from "../mounts/real_paths.ts";
+import { recordDisks } from "../mounts/replaced.ts";
 import { recordProjectFolder } from "../mounts/home.ts";
 import { rememberUserHome } from "../consent/user_home.ts";
 import { awaitCovers, withdrawUnusedConsents } from "../mounts/covering.ts";
@@ -55,6 +56,7 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
     for (const each of plans) await recordProjectFolder(each);
     for (const each of plans) await rememberUserHome(each);
     for (const each of plans) await recordDeclaredPaths(each.mounts.rows, each);
+    for (const each of plans) await recordDisks(each.mounts.rows, each);
     code = await rollOutAll(attempts);
   } finally {
     if (code !== exitCode.ok) await undo(attempts, journal);

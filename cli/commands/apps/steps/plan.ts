@@ -23,7 +23,7 @@ import { checkProjectFolder, hostMountsOf, planHome } from "../mounts/home.ts";
 import { confirmReverts } from "../mounts/home_questions.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { planMounts } from "../mounts/mod.ts";
-import { planReplacedMounts } from "../mounts/replaced.ts";
+import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
 import type { Planned } from "../planned.ts";
 import { NotePrinter } from "../notes.ts";
 import { textOf } from "../question.ts";
@@ -78,6 +78,7 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   if (options.build === false) project.builds = [];
   checkProjectFolder(deployment);
   const replaced = await planReplacedMounts(deployment);
+  await confirmUnmountedDisks(mounts.rows, deployment);
   const consent = await reviewConsent(project, {
     ...deployment,
     hostMounts: hostMountsOf(mounts, deployment),
