@@ -41,6 +41,6 @@ export async function requireFilesHere(
     : `it is no longer the project directory of "${application}"${
       home ? `, whose home node is ${home.node}` : ""
     }; ` +
-      `"hypercore checkout ${application} ${path}" moves the project back here, and "hypercore volume remove ${path}" removes only this unused path`;
+      `"hypercore checkout ${application} ${path}" moves the project back here, and "hypercore volume remove ${path}" deletes only this unused path`;
   throw new CommandError(`${action}: ${printable(reason, Infinity)}`);
 }
