@@ -221,7 +221,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     const token = (await n1.ok("token", "create", "ann", "--role", "read")).trim();
     await logIn(page, token);
     await page.sees(
-      /is down: [^]*db\s+down for[^]*copies in sync[^]*requires a token with the role operate/,
+      / is down\n[^]*db\s+down for[^]*copies in sync[^]*requires a token with the role operate/,
     );
     await page.click("Workloads");
     await page.sees(/printer/);

@@ -118,7 +118,9 @@ export function Notices() {
     return () => void (show = () => {});
   }, []);
   useEffect(() => {
-    const timer = setTimeout(() => setText(""), Math.max(SHOWN_MS, text.length * CHARACTER_MS));
+    // Effects are cleaned up after rendering, so this timer can still fire when a newer notice is shown.
+    const hide = () => setText((shown) => shown === text ? "" : shown);
+    const timer = setTimeout(hide, Math.max(SHOWN_MS, text.length * CHARACTER_MS));
     return () => clearTimeout(timer);
   }, [text]);
   return <div class="notices" role="status">{text !== "" && <p>{text}</p>}</div>;
