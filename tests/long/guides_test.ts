@@ -120,7 +120,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/monitoring.md": { omitted: /check/, prints: { "info": /3 alive/ } },
   "docs/guides/maintenance.md": {
     // clusters/reboots_test.ts runs the script that reboots the machines.
-    omitted: /reboot|boot_id|^set -e|^done/,
+    omitted: /reboot|boot_id|^set -e|^for node|^done/,
     before: {
       "move web": "hypercore node cordon n3; hypercore spawn nginx:1 --name web; hypercore node uncordon n3",
       "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,

@@ -354,7 +354,7 @@ export class Owner {
     switch (advice.kind) {
       case "flag":
         return line.replace(
-          / (run|up|down|restore|rollback|remove|update|checkout|backup|stop)\b/,
+          / (run|up|down|restore|rollback|remove|update|checkout|backup(?! restore)|stop)\b/,
           `$& ${advice.flag}`,
         );
       case "command": {

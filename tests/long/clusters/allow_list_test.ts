@@ -213,7 +213,7 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
       "check warns",
       async () => warning.exec((await n2.attempt("hypercore check")).out),
     );
-    await machines.find(({ agent }) => agent.name === node)!.run(remedy.replace("FOLDER", "site"));
+    await machines.find(({ agent }) => agent.name === node)!.run(remedy);
     await untilLogged(ADDRESS, VISITOR);
   });
 

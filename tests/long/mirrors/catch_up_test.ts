@@ -80,7 +80,10 @@ for (const path of ["two-trip", "one-trip"] as const) {
 
     await step("a link that is too slow ends it, and leaves nothing behind", async () => {
       await using _limit = await limitRate(a, { to: b, rate: "2mbit" });
-      await repeatUntil(assert.rejects(catchUp(), /too slow/), () => run(["dd", ...dd(file)]));
+      await repeatUntil(
+        assert.rejects(catchUp(), /cannot keep up with the writes/),
+        () => run(["dd", ...dd(file)]),
+      );
       a.restartAgent();
       await until("the relays are removed", async () => {
         await a.copy.holder.check(DEADLINE_MS);

@@ -153,7 +153,7 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     isolate(n2, [n1]);
     await until("n1 has no majority", () => !n1.running.cluster.core.hasMajority);
     assert.match(await warningOf() ?? "", /only 1 of 3 members; .* may override this one/);
-    await assert.rejects(declare(n1, ["n3"]), /requires n2, which cannot be reached/);
+    await assert.rejects(declare(n1, ["n3"]), /not a majority without n2, which cannot be reached/);
     await assert.rejects(
       n1.call("hypercore.v1.VolumeService/Remove", { name: "wiki", lost: true }),
       /node lost n3/,
