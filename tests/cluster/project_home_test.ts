@@ -73,7 +73,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     await cli("node disallow ~");
     await cli("up -d");
     for (const path of ["~", "~/shop/.git:ro"]) {
-      await refused(`node allow ${path}`, /reach the project ~\/shop/);
+      await refused(`node allow ${path}`, /access the project ~\/shop/);
     }
     write("shop", data);
     await cli("up -d");
@@ -408,6 +408,18 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     Deno.removeSync(`${dir}/tls/certs/3.pem`);
     await refused("restart", /now leads to ~\/tls\/certs\/3.pem. The new target does not exist/, tls);
     await cli("down", tls);
+  });
+
+  await step("restart asks before it follows a link that a pull has changed in the project", async () => {
+    write("pulled", { volumes: ["./conf:/conf:ro"] });
+    const pulled = { folder: "pulled" };
+    for (const name of ["pulled/first", "outside"]) Deno.mkdirSync(`${dir}/${name}`, { recursive: true });
+    Deno.symlinkSync("first", `${dir}/pulled/conf`);
+    await cli("up -d", pulled);
+    Deno.removeSync(`${dir}/pulled/conf`);
+    Deno.symlinkSync("../outside", `${dir}/pulled/conf`);
+    await refused("restart", /needs your consent/, pulled);
+    await cli("down", pulled);
   });
 
   await step("only an administrator handles the volume of a covered folder", async () => {

@@ -200,7 +200,10 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
 async function requireConsent(relinks: readonly Relink[], context: Context): Promise<void> {
   const { application, folders, root } = context;
   const writers = await Writers.of(relinks.map(({ resolved }) => resolved), context);
-  const doubted = relinks.filter(({ resolved }) => !writers.isLedByRoot(resolved));
+  // Root's `git pull` can bring a link in the project from any author of the repository.
+  const doubted = relinks.filter(({ declared, resolved }) =>
+    !writers.isLedByRoot(resolved) || resolved.links.some((link) => isWithin(link, declared.folder))
+  );
   const isInProject = ({ declared, resolved }: Relink) =>
     declared.ownsFolder && isWithin(resolved.realPath, declared.folder);
   const isMountedAlready = ({ resolved, mount }: Relink) =>

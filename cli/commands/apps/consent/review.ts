@@ -6,7 +6,6 @@ import type { ResolvedPath } from "../../../compose/project_path.ts";
 import type { ComposeApplication, Reach } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
-import { nodePathOf } from "../mounts/path_reaches.ts";
 import { isRootOnNode } from "../mounts/root.ts";
 import type { Paragraph } from "../question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
@@ -20,8 +19,6 @@ const CHECKED_OUT = "checkout";
 export interface PlannedReach extends Reach {
   /** Whether the user has not allowed it before. */
   isNew: boolean;
-  /** Set for a path that was allowed before, and that only root can have linked to its new target. */
-  isRelinked?: true;
 }
 
 /** What a command needs the user's consent to. */
@@ -88,11 +85,6 @@ export async function reviewConsent(
     // In a managed directory whose services write only their data, the project's own paths need no consent, as in a plain one.
     ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
   ];
-  const isRelinked = (reach: Reach) =>
-    reach.kind === "folder" && given.has(keyOf(reach)) && isNew(reach) &&
-    newLinks.some((each) =>
-      each.path === nodePathOf(reach) && each.realPath === reach.targets?.[0] && writers.isLedByRoot(each)
-    );
   // A link that is harmless now stays allowed, with this target, once a service can write around it.
   const remembered = [
     ...asked,
@@ -105,9 +97,7 @@ export async function reviewConsent(
   };
   return {
     project,
-    reaches: reaches.map((reach) =>
-      isRelinked(reach) ? { ...reach, isNew: false, isRelinked: true } : { ...reach, isNew: isNew(reach) }
-    ),
+    reaches: reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })),
     doubt: doubtAbout(forgeable ?? escaping.at(0), writers),
     granted: JSON.stringify(granted) === JSON.stringify(stored) ? undefined : granted,
   };

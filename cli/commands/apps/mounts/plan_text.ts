@@ -48,7 +48,7 @@ export function shownPaths(
   const isLeftOut = (row: PathRow) =>
     row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
   const needsConsent = (row: PathRow) =>
-    reachesOf(row).some(({ isNew, isRelinked }) => isNew || (isAllowedNow(row) && !isRelinked)) ||
+    reachesOf(row).some(({ isNew }) => isNew || isAllowedNow(row)) ||
     isLeftOut(row);
   const isNew = isFirst || plan.allowances.length > 0 || plan.rows.some(needsConsent);
   if (!isNew && !asksForPaths(mounting)) return [];
