@@ -71,7 +71,7 @@ Deno.test("a project outlives its folder", async ({ step }) => {
       report,
       /^the data of data stays in the cluster\nmissing: the variable REGION of the shell$/m,
     );
-    const [, advised] = /with: hypercore (.*)/.exec(report)!;
+    const [, advised] = /in that directory: hypercore (.*)/.exec(report)!;
     assert.match(await cli(`${advised} --yes`, { cwd: `${dir}/again` }), /^= web +keep/m);
     assert.match(await cli("checkout shop again", { code: 1 }), /it already exists; choose a new directory/);
   });
@@ -108,7 +108,7 @@ Deno.test("a project outlives its folder", async ({ step }) => {
       assert.ok(!existsSync(`${dir}/other`));
     }
     await deploy({ project: { files: [folder, { path: `${dir}/stray`, data }] } });
-    assert.match(await cli("checkout other"), /^missing: .*stray, outside the project/m);
+    assert.match(await cli("checkout other"), /^missing: .*stray, which is outside the project/m);
     assert.ok(existsSync(`${dir}/other/.outside${dir}/stray`) && !existsSync(`${dir}/stray`));
     assert.equal(Deno.statSync(`${dir}/other/conf/tool`).mode! & 0o7777, 0o755);
     await assert.rejects(

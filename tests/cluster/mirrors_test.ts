@@ -26,7 +26,10 @@ Deno.test("copies without enough nodes or their package are refused, and change 
     });
   const wanted = async () =>
     (await clientOf(node, VolumeService).list({})).volumes.map((each) => each.wantedCopies);
-  await assert.rejects(mirrors.setDefault({ copies: 2 }), /takes 3 reachable nodes, and the cluster has 1/);
+  await assert.rejects(
+    mirrors.setDefault({ copies: 2 }),
+    /requires 3 reachable nodes, and the cluster has 1/,
+  );
   await assert.rejects(spawn(2), /its node cannot store a copy: qemu-storage-daemon is missing/);
   assert.deepEqual(await wanted(), []);
   await spawn(0);

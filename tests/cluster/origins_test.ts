@@ -101,7 +101,10 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
       /\.\/data have changed.*--mount-data db:\/data=keep.*hypercore cp.*:ro/,
     );
     await cli("up --mount-data db:/data=keep");
-    assert.equal((await cli("up")).match(/\.\/data is not used: the volume shop\.data is kept/g)?.length, 1);
+    assert.equal(
+      (await cli("up")).match(/\.\/data is not used: the volume shop\.data stays mounted/g)?.length,
+      1,
+    );
     assert.equal(read("shop.data", "sub/1"), "row");
   });
 

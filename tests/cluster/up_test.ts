@@ -98,7 +98,7 @@ Deno.test("up, stop and down treat a project's services as Docker Compose does",
   await t.step("down spares other profiles, unless it is given only the project's name", async () => {
     assert.match(
       await cli("down --volumes --remove-orphans"),
-      /deleted volume shop_data\n.*still have mail;/,
+      /deleted volume shop_data\n.*mail stayed deployed,/,
     );
     assert.equal(await running(), "mail:1");
     await cli("-p shop down");

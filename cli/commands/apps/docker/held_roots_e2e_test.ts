@@ -3,7 +3,7 @@ import { TestDisk } from "../../../../tests/support/disk.ts";
 import { holdRoots } from "./held_roots.ts";
 
 /** Shell script that enters an overlayfs as a container does, closes its output, and exits at the end of its input. */
-const CONTAINER = /* sh */ `mkdir lower upper work root; cp /bin/busybox lower/
+const CONTAINER = `mkdir lower upper work root; cp /bin/busybox lower/
 mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay root
 exec chroot root /busybox sh -c 'exec >&-; read -r line'`;
 
