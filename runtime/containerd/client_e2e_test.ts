@@ -57,7 +57,7 @@ Deno.test("a missing or unresponsive socket is an error with a reason", async ()
   const dir = await Deno.makeTempDir();
   try {
     await using absent = new ContainerdClient({ socket: `${dir}/absent`, namespace: "n" });
-    await fails(absent.version.version({}), "unavailable", /absent does not answer/);
+    await fails(absent.version.version({}), "unavailable", /absent does not respond/);
     const listener = Deno.listen({ transport: "unix", path: `${dir}/stale` });
     listener.close();
     await using refused = new ContainerdClient({ socket: `${dir}/stale`, namespace: "n" });

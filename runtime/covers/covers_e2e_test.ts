@@ -98,7 +98,7 @@ Deno.test("a covered path is sealed only once no program can write there", async
   await user.run("exec 3>&-");
   await assert.rejects(
     mounts.seal(cover),
-    new RegExp(`what bash \\(pid ${await service.run("echo $$")}\\) still`),
+    new RegExp(`: bash \\(pid ${await service.run("echo $$")}\\) is still writing`),
   );
   await service.run("exec 3>&-; cd /");
   await mounts.seal(cover);

@@ -146,7 +146,7 @@ Deno.test("a given name replaces those in an archive", async (t) => {
   }
   const refused: [string, Uint8Array, string | undefined, RegExp][] = [
     ["a tag alone", tagged("latest"), undefined, /only the tag "latest"; give a name with --name/],
-    ["one name for several", both, "own:1", /holds 2 images; give a name without a tag/],
+    ["one name for several", both, "own:1", /contains 2 images; give a name without a tag/],
     [
       "one tag for several",
       ociLayoutTar([{ image: one, name: "latest" }, { image: two, name: "latest" }]),

@@ -359,7 +359,7 @@ Deno.test("wildcards are validated by DNS records, which the operator's program 
   await Deno.writeTextFile(dnsCommand, "#!/bin/sh\necho no such zone >&2\nexit 3\n");
   await lab.settle(["*.b.test"]);
   const { problem } = lab.nodes[0].records.order("*.b.test")!;
-  assert.match(problem, /dns present ended with exit code 3: no such zone$/);
+  assert.match(problem, /dns present exited with code 3: no such zone$/);
 
   await Deno.writeTextFile(dnsCommand, `#!/bin/sh\necho "$@" >${dir}/last\n`);
   lab.authority.onStep = (step) => step === "finalized" && lab.nodes[0].kill();

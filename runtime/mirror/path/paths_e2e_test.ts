@@ -88,7 +88,7 @@ for (const [path, roundTrips] of [["two-trip", 2], ["one-trip", 1]] as const) {
         await a.copy.holder.serve([]);
         await a.copy.holder.catchUp(needingFlushes(b), FULL_SPEED);
         await a.copy.holder.serve([needingFlushes(b)]);
-        await assertPath(a, "two-trip", /a mirror has a file system that refuses/);
+        await assertPath(a, "two-trip", /a mirror has a file system that does not support/);
         assert.equal(await count(8 << 10, 2), 2);
         await assert.rejects(
           run(["fallocate", "--punch-hole", "-o", "512", "-l", "512", a.device]),
