@@ -61,7 +61,7 @@ Deno.test("a missing or unresponsive socket is an error with a reason", async ()
     const listener = Deno.listen({ transport: "unix", path: `${dir}/stale` });
     listener.close();
     await using refused = new ContainerdClient({ socket: `${dir}/stale`, namespace: "n" });
-    await fails(refused.version.version({}), "unavailable", /stale does not answer/);
+    await fails(refused.version.version({}), "unavailable", /stale does not respond/);
     const sockets: net.Socket[] = [];
     const mute = net.createServer((socket) => sockets.push(socket));
     await new Promise<void>((resolve) => mute.listen(`${dir}/mute`, resolve));
