@@ -18,6 +18,13 @@ const UNSTABLE = [
   "blockdev-backup x-perf max-chunk",
 ];
 const TIMEOUT_MS = 30_000;
+/**
+ * Runs `$0` with its output in a file in memory, and then prints that file. At `quit`, QEMU 7.2 drops the output that has not fitted
+ * into a pipe; see findings/qemu-quit-cuts-response.sh.
+ */
+const THROUGH_FILE = /* sh */ `file=$(mktemp -p /dev/shm) || exec "$0" "$@"
+"$0" "$@" >"$file"; code=$?
+cat "$file"; rm "$file"; exit "$code"`;
 
 /** A command or a type; see `SchemaInfo` in QEMU's qapi/introspect.json. */
 interface SchemaEntry {
@@ -43,8 +50,8 @@ export async function checkInterfaces(program: string): Promise<string | undefin
 async function readSchema(program: string): Promise<Map<string, SchemaEntry>> {
   const commands = ["qmp_capabilities", "query-qmp-schema", "quit"];
   const { code, stdout, stderr } = await runCommand({
-    program,
-    args: ["--chardev", "stdio,id=qmp", "--monitor", "chardev=qmp"],
+    program: "sh",
+    args: ["-c", THROUGH_FILE, program, "--chardev", "stdio,id=qmp", "--monitor", "chardev=qmp"],
     stdin: commands.map((execute) => `${JSON.stringify({ execute })}\n`).join(""),
     timeoutMs: TIMEOUT_MS,
   });
