@@ -152,7 +152,7 @@ export class Restorer {
   async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
     const { repositories, backupRecords } = this.#options;
     const refuse = (reason: string) =>
-      new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
+      new RuntimeError("not-found", `Cannot find a backup of volume "${name}": ${reason}`);
     const key = backupRecords.key(id);
     if (key === undefined) throw refuse("it has no backups");
     const catalogs = await repositories.catalogs(id, signal);
@@ -163,7 +163,8 @@ export class Restorer {
     const found = stored.find(({ backup }) => backup.atMs <= atMs);
     if (found !== undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
     if (stored.length > 0) {
-      throw refuse("all its backups are newer than that time");
+      const oldest = new Date(Number(stored.at(-1)!.backup.atMs)).toISOString();
+      throw refuse(`all its backups are newer than that time; the oldest is from ${oldest}`);
     }
     const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
     throw refuse(

@@ -66,6 +66,8 @@ export async function volumeDestinations(
     application,
     engine,
     journal: leaving.journal,
+  }).catch(async (cause) => {
+    throw await withMissingNetworks(cause, { leaving, engine });
   });
   const { docker, project } = await findDocker(leaving);
   const found = new Map<string, Destination>();
@@ -220,4 +222,21 @@ function projectOf(docker: DockerState, leaving: Located): DockerProject | undef
   });
   const { projectName } = composeInput(leaving.options, leaving.io);
   return named.find(({ name }) => name === projectName) ?? named.at(0);
+}
+
+/** Adds a remedy to an error of Compose if Docker lacks external networks of the project, as after their owner was removed. */
+async function withMissingNetworks(
+  error: Error,
+  { leaving, engine }: { leaving: Leaving; engine: DockerEngine },
+): Promise<Error> {
+  const external = Object.values(leaving.compose?.config.networks ?? {}).filter((each) => each.external)
+    .map(({ name }) => name);
+  const present = await engine.inspect("network", external).catch(() => undefined);
+  const commands = external.filter((name) => present?.every(({ Name }) => Name !== name))
+    .map((name) => `"docker network create ${name}"`);
+  if (commands.length === 0) return error;
+  const remedy = `Docker lacks an external network of the project. Run ${
+    commands.join(" and ")
+  }, and try again`;
+  return new Error(`${error.message.trim()}. ${remedy}`, { cause: error });
 }
