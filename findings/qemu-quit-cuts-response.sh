@@ -20,7 +20,7 @@ batch() {
 
 batch >whole
 code=0
-batch | { sleep 3 && cat >cut; } || code=$?
-seen="to a file: $(wc -l <whole) complete lines; to a slow reader: $(wc -l <cut) complete lines, exit code $code"
+batch | { sleep 3 && cat >short; } || code=$?
+seen="to a file: $(wc -l <whole) complete lines; to a slow reader: $(wc -l <short) complete lines, exit code $code"
 echo "$seen"
 [ "$seen" = "to a file: 4 complete lines; to a slow reader: 2 complete lines, exit code 0" ] || { echo "this has changed" >&2; exit 1; }
