@@ -26,7 +26,7 @@ function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {
 
 Deno.test("check fails with the cause while a service on a live node does not serve", () => {
   const rows: [string, State, Partial<NodeFacts>?][] = [
-    ["exited with code 3", { status: "backing-off", exitCode: 3, reason: "ended: exit code 3" }],
+    ["stopped with exit code 3", { status: "backing-off", exitCode: 3, reason: "ended: exit code 3" }],
     ["no such image", { status: "backing-off", exitCode: 3, reason: "no such image" }],
     ["out of memory", { status: "failed", exitReason: "out of memory" }],
     ["no memory is left", { status: "sleeping", reason: "it cannot wake: no memory is left" }],
