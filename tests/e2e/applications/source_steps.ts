@@ -99,9 +99,10 @@ export async function sourceSteps(
       await Deno.remove(`${certificates}/archive/1.pem`);
       await agent.ok("restart", "site");
       assert.equal(await read("/site.pem", "/kept"), "certificate 2 kept");
-      assert.match(await ok("up"), /^= web +keep$/m);
+      assert.match(await ok("up", "--yes"), /^= web +keep$/m);
       await renew(3);
-      await ok("up");
+      assert.equal((await cli("up")).code, 2, "up needs consent to each new target");
+      await ok("up", "--yes");
       assert.equal(await read("/site.pem"), "certificate 3 ");
       await renew(4);
       await Deno.chown(`${certificates}/live`, 1000, 1000);
