@@ -1,7 +1,7 @@
 # Syncs the files and directories that have changed since a time; see sync_changes.ts. Each entry of the input ends with a zero byte,
 # and is a path after the letter "r" (with everything below it) or "o" (only that path).
 use strict;
-my ($root, $since_seconds, $max_files, $exit_unsuitable, $sys_statfs, $sys_sync_file_range, $sys_fsync, $open_flags) = @ARGV;
+my ($root, $since_seconds, $max_files, $has_ext4_journal, $exit_unsuitable, $sys_statfs, $sys_sync_file_range, $sys_fsync, $open_flags) = @ARGV;
 my ($ENOENT, $SYNC_FILE_RANGE_WRITE) = (2, 2);
 my $WORKERS = 16;
 # With this, a failure never gets its error number as the exit code.
@@ -37,7 +37,7 @@ while (defined(my $entry = pop @pending)) {
 # Symbolic links and special files cannot be synced. The journals of ext4 and XFS keep the order of changes, so a later change of the
 # root takes them along.
 if ($has_special_files) {
-  $type == $EXT4 || $type == $XFS or exit $exit_unsuitable;
+  $has_ext4_journal || $type == $XFS or exit $exit_unsuitable;
   chown(-1, -1, "$root/.") or die "$root: $!\n";
   $changed{"$root/."} = 1;
 }

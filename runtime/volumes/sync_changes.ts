@@ -6,6 +6,7 @@
  */
 import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
+import { basename } from "node:path";
 import { syncFileSystem } from "../lib/files.ts";
 import { FileHelper } from "./file_helper.ts";
 import script from "./sync_changes.pl" with { type: "text" };
@@ -57,7 +58,8 @@ export class UnsyncedChanges {
   /** Returns false if the changes cannot be synced one by one. */
   async #syncEach({ trees, directories }: ChangedPlaces, signal: AbortSignal): Promise<boolean> {
     const sinceSeconds = Math.floor((this.#start.wallMs - MARGIN_MS) / 1_000);
-    const numbers = [sinceSeconds, this.#maxChanges, UNSUITABLE, ...SYSTEM_CALLS, OPEN_FLAGS];
+    const hasJournal = Number(await hasExt4Journal(this.#path));
+    const numbers = [sinceSeconds, this.#maxChanges, hasJournal, UNSUITABLE, ...SYSTEM_CALLS, OPEN_FLAGS];
     // With "/.", the directory itself may be reached through a link.
     const top = `${Buffer.from(this.#path).toString("latin1")}/.`;
     const entries = [
@@ -68,5 +70,19 @@ export class UnsyncedChanges {
     await using perl = new FileHelper("perl", args, { writable: [this.#root], signal });
     await perl.feed(ReadableStream.from([Buffer.from(entries.join(""), "latin1")]));
     return await perl.end({ accepted: [UNSUITABLE] }) === 0;
+  }
+}
+
+/** Reports whether a path is on an ext4 that has a journal. False if sysfs does not tell, which only costs a sync of the file system. */
+async function hasExt4Journal(path: string): Promise<boolean> {
+  try {
+    const dev = BigInt((await Deno.stat(path)).dev);
+    // See makedev(3).
+    const major = (dev >> 8n) & 0xfffn;
+    const minor = (dev & 0xffn) | ((dev >> 12n) & 0xfff00n);
+    const device = basename(await Deno.readLink(`/sys/dev/block/${major}:${minor}`));
+    return /^\d/.test(await Deno.readTextFile(`/sys/fs/ext4/${device}/journal_task`));
+  } catch {
+    return false; // it is another file system, or sysfs is hidden
   }
 }
