@@ -2,27 +2,28 @@ import type { OpenCalls } from "./open_calls.ts";
 import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
 
 /**
- * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables
- * of the maximum total size. A larger one gets `resource_exhausted`, or 413.
+ * Maximum size of a request message, in bytes. Large enough for an image chunk, and for a spawn request with
+ * environment variables of the maximum total size. A larger message is rejected with `resource_exhausted` or
+ * HTTP 413.
  */
 export const MAX_MESSAGE_BYTES = 4 << 20;
-/** Number of calls that a token can make at once on a node. Further calls get `resource_exhausted`. */
+/** Maximum burst of calls that one token can make on a node. Further calls get `resource_exhausted`. */
 export const MAX_CALL_BURST = 2_000;
 /** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */
 export const MAX_CALL_RATE = 200;
 /**
- * Number of calls with an entry in the audit log that a token can make at once on a node. Further calls get
- * `resource_exhausted`.
+ * Maximum burst of audited calls that one token can make on a node. Further calls get `resource_exhausted`.
  */
 export const MAX_RECORDED_BURST = 1_000;
 /**
- * Sustained rate of such calls, per second. It determines how long a token needs to displace its older entries. Further calls
- * get `resource_exhausted`.
+ * Sustained rate of one token's audited calls on a node, per second. The low rate keeps a token from quickly
+ * pushing its older entries out of the audit log. Further calls get `resource_exhausted`.
  */
 export const MAX_RECORDED_RATE = 1;
 /**
- * Maximum number of a token's calls that are open at the same time on a node. Fewer than the streams of a connection to another
- * node, and than the readers of events. Further calls get `resource_exhausted`.
+ * Maximum number of concurrent calls of one token on a node. This is below the limit on streams per
+ * connection to another node, and below the limit on event readers, so one token cannot exhaust either.
+ * Further calls get `resource_exhausted`.
  */
 export const MAX_OPEN_CALLS = 192;
 
@@ -39,7 +40,7 @@ export class CallLimits {
     this.#nowMs = nowMs;
   }
 
-  /** Counts a call. Returns the reason if it is beyond a limit. */
+  /** Counts a call against the token's limits. Returns an error message if the call exceeds a limit. */
   admit({ name }: Principal, { isRecorded }: { isRecorded: boolean }): string | undefined {
     if (name === LOCAL.name || name === ANYONE.name) return undefined;
     const refusal = (reason: string) =>
@@ -56,12 +57,15 @@ export class CallLimits {
 
 /** A token bucket for each name. */
 class Buckets {
-  /** Time at which each bucket is full again, milliseconds. Full ones are removed when another is added. */
+  /**
+   * For each name, the time at which the bucket will be full again, in milliseconds. Full buckets are removed
+   * when a new bucket is added.
+   */
   readonly #fullAtMs = new Map<string, number>();
 
   constructor(private readonly size: number, private readonly perSecond: number) {}
 
-  /** Takes one from a bucket. Returns false if it is empty. */
+  /** Takes one token from the named bucket. Returns false if the bucket is empty. */
   take(name: string, nowMs: number): boolean {
     if (!this.#fullAtMs.has(name)) {
       for (const [other, atMs] of this.#fullAtMs) if (atMs <= nowMs) this.#fullAtMs.delete(other);

@@ -3,7 +3,10 @@ import { endpointsOf } from "../../runtime/lib/text.ts";
 import { type Place, Shares } from "../proxy/io/shares.ts";
 import { UnauthenticatedConnections } from "../../gossip/mod.ts";
 
-/** Fraction of the connections that authorized clients leave to new ones, which have yet to show their tokens. */
+/**
+ * Fraction of the connection limit that is reserved for new connections, which have not presented a token
+ * yet.
+ */
 const OPENING_FRACTION = 1 / 8;
 
 export interface ConnectionsOptions {
@@ -18,14 +21,20 @@ interface Connection {
   /** Stops counting the connection as unauthenticated. */
   opened(): void;
   evict(): void;
-  /** Place among the authorized connections; absent before. */
+  /**
+   * The connection's slot in the pool of authorized connections. Absent until the connection is authorized
+   * and gets a slot.
+   */
   place?: Place;
 }
 
 /**
- * Open connections of an API port, limited to a maximum number. At the limit, a new connection evicts an unauthenticated one,
- * chosen by {@linkcode UnauthenticatedConnections}. Authorized connections are shared by address and
- * token. One that gets no place among them is served, but can be evicted like an unauthenticated one.
+ * Tracks the open connections of an API port, and limits their number.
+ *
+ * At the limit, a new connection evicts an unauthenticated connection, chosen by {@linkcode
+ * UnauthenticatedConnections}. The slots for authorized connections are divided fairly among client addresses
+ * and tokens. An authorized connection that gets no slot is still served, but can be evicted as if it were
+ * unauthenticated.
  */
 export class Connections {
   readonly #options: ConnectionsOptions;

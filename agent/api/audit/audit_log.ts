@@ -28,9 +28,9 @@ export const MAX_QUEUED_AUDIT_BYTES = 1 << 20;
 const KEPT = 0.75;
 
 export interface AuditLogOptions {
-  /** The agent's log, which gets each entry too. */
+  /** The agent's ordinary log, to which each audit entry is also written. */
   log: Log;
-  /** {@linkcode MAX_AUDIT_BYTES} by default. */
+  /** Maximum size of the audit log file, in bytes. {@linkcode MAX_AUDIT_BYTES} by default. */
   maxBytes?: number;
   nowMs?: () => number;
 }
@@ -110,7 +110,7 @@ export class AuditLog implements Audit, AsyncDisposable {
       : undefined;
   }
 
-  /** Writes an entry to the agent's log. Returns its line for the file. */
+  /** Writes an audit entry to the agent's ordinary log, and returns the line to append to the audit file. */
   #publish(given: NewEntry): Line {
     const entry = truncated(given);
     const atMs = this.#options.nowMs();
@@ -118,7 +118,10 @@ export class AuditLog implements Audit, AsyncDisposable {
     return { ...accountOf(entry), atMs, text: entryLine({ atMs, ...entry }) };
   }
 
-  /** Returns the lines that a full log or queue keeps, followed by one for each party that has lost some. */
+  /**
+   * Trims a full log or queue. Returns the remaining lines, followed by one note for each caller whose
+   * entries were dropped.
+   */
   #trim(lines: readonly Line[], maxBytes: number): Line[] {
     const { kept, removed } = fairShare(lines, maxBytes * KEPT);
     const notes = Array.from(Map.groupBy(removed, ({ party }) => party), ([party, lost]) => {
@@ -171,23 +174,35 @@ async function endLastLine(path: string): Promise<void> {
   if (text !== "" && !text.endsWith("\n")) await Deno.writeTextFile(path, "\n", { append: true });
 }
 
-/** Minimum time between two audit log entries for equal refusals, milliseconds. */
+/** Minimum time between two audit log entries for identical refused calls, in milliseconds. */
 export const REFUSAL_PERIOD_MS = 60_000;
-/** Maximum number of different refusals of one client that are counted separately. All further ones share one entry. */
+/**
+ * Maximum number of distinct kinds of refused calls that are counted separately for one client. All further
+ * kinds share one audit entry.
+ */
 export const MAX_REFUSAL_KINDS = 64;
-/** Address and call in the shared entry of the refusals beyond {@linkcode MAX_REFUSAL_KINDS}. */
+/**
+ * Placeholder for the address and the call name in the audit entry that aggregates all refusals beyond
+ * {@linkcode MAX_REFUSAL_KINDS}.
+ */
 const OTHERS = "others";
 
-/** Equal refusals since `sinceMs`, of which `count` are not reported yet. */
+/**
+ * A period, starting at `sinceMs`, in which identical refusals are aggregated. `count` is the number of
+ * refusals that are not yet in the audit log.
+ */
 interface Period {
   entry: NewEntry;
   sinceMs: number;
   count: number;
 }
 
-/** Aggregates refused calls for the audit log: the first is reported immediately, equal ones once a minute. */
+/**
+ * Aggregates refused calls for the audit log. The first refusal is reported immediately, and identical
+ * repeats are summarized once a minute.
+ */
 export class Refusals {
-  /** Running periods by client, and by the fields of their entry. */
+  /** The current aggregation periods, by client name and then by the fields of the audit entry. */
   readonly #clients = new Map<string, Map<string, Period>>();
 
   /** Counts a refusal. Returns the entry to record now, if any. */
@@ -195,7 +210,8 @@ export class Refusals {
     const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
     this.#clients.set(refused.who, periods);
     const hasRoom = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
-    // A call with an object has reached its service, and may have had an effect. The limits of its token bound such entries.
+    // A refused call that names an object has reached the service and may have had an effect, so it is always
+    // recorded. The token's rate limits bound the number of such entries.
     if (!hasRoom && refused.object) return refused;
     const entry = hasRoom ? refused : { ...refused, from: OTHERS, call: OTHERS };
     const known = periods.get(keyOf(entry));
@@ -204,12 +220,15 @@ export class Refusals {
     return entry;
   }
 
-  /** Returns the entries to record now, for all periods that have ended. With `isFinal`, for all periods. */
+  /**
+   * Returns the summary entries of all aggregation periods that have elapsed. With `isFinal`, unfinished
+   * periods are included.
+   */
   due(nowMs: number, { isFinal = false } = {}): NewEntry[] {
     const due: NewEntry[] = [];
     for (const [who, periods] of this.#clients) {
       for (const [key, { entry, sinceMs, count }] of periods) {
-        // After the clock was set back, the duration of the period is unknown, so it ends.
+        // If the clock was set back, the age of the period is unknown, so the period is treated as elapsed.
         const isRunning = nowMs >= sinceMs && nowMs - sinceMs < REFUSAL_PERIOD_MS;
         if (isRunning && !isFinal) continue;
         if (count === 0) periods.delete(key);
@@ -223,7 +242,9 @@ export class Refusals {
     return due;
   }
 
-  /** Whether any period is still running. If so, {@linkcode due} must be called again after a minute. */
+  /**
+   * Whether any aggregation period is still open. If so, {@linkcode due} must be called again after a minute.
+   */
   get isPending(): boolean {
     return this.#clients.size > 0;
   }

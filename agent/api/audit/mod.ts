@@ -29,7 +29,10 @@ const DEFAULT_ENTRIES = 1_000;
 
 type Audits = ServiceImpl<typeof AuditService>;
 
-/** Serves the audit log to administrators, and to the nodes that merge it for them. */
+/**
+ * Serves the audit log to administrators, and to other nodes that merge the logs of the whole cluster for an
+ * administrator.
+ */
 export function serveAudit({ nodeName, audit, core, view, network }: ClusterAuditOptions): Feature {
   return {
     clientApis: [clientApi(AuditService, {

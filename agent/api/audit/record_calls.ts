@@ -19,8 +19,9 @@ import type { Access } from "../guard.ts";
 import type { AccessTable } from "../interceptors.ts";
 
 /**
- * Time after which a stream without an entry gets one with the result `started`, milliseconds. A client can keep a stream from ending,
- * by not reading it or by not completing its upload.
+ * If a streaming call has no audit entry after this many milliseconds, an entry with the result `started` is
+ * written. Otherwise a client could avoid the audit log by never reading the response or never completing an
+ * upload.
  */
 export const MAX_UNRECORDED_MS = 5_000;
 
@@ -71,7 +72,8 @@ function recordCalls(
       if (isDone) return;
       isDone = true;
       clearTimeout(timer);
-      // The fields of an invalid request may contain anything, even a secret. An upload can turn out invalid after it had an effect.
+      // The fields of an invalid request are not recorded, because they may contain anything, even a secret.
+      // Uploads are the exception, because an upload can turn out to be invalid after it had an effect.
       const named = result === INVALID && request.method.methodKind !== "client_streaming"
         ? ""
         : [...new Set([object, created])].filter((text) => text !== "").join(" ");
@@ -144,7 +146,10 @@ async function* watched<T>(
   }
 }
 
-/** Records in the audit log that a request was refused because of its token, the client's role or its limits. */
+/**
+ * Records in the audit log that a request was refused because of a bad token, an insufficient role or a rate
+ * limit.
+ */
 export function recordRefusal(
   audit: Pick<Audit, "refused">,
   { principal, refusal }: Access,

@@ -16,13 +16,22 @@ export class Cluster {
   readonly workloads = new Map<string, WorkloadView>();
   /** The events that the stream has sent, newest first. */
   events: readonly ClusterEvent[] = [];
-  /** Number of connections so far. Other calls are repeated when it changes, because their answers can be outdated. */
+  /**
+   * Number of times that the page has connected to the agent. Components fetch their data again when this
+   * number changes, because the data may be outdated.
+   */
   connections = 0;
-  /** Whether the page is hidden, and has closed its streams. A browser has only six connections to an agent for all its tabs. */
+  /**
+   * Whether the page has closed its streams because the tab is hidden. A browser allows only six connections
+   * to an agent across all tabs.
+   */
   isPaused = false;
-  /** Number of times that a node has joined or returned. */
+  /** Number of times that any node has joined the cluster or come back online. */
   returns = 0;
-  /** Time of the latest update by the browser's clock, milliseconds since the epoch; zero before the first. */
+  /**
+   * When the latest update arrived, by the browser's clock, in milliseconds since the epoch. Zero before the
+   * first update.
+   */
   heardMs = 0;
   /** Round-trip times between nodes; empty in large clusters. */
   links: readonly Link[] = [];
@@ -118,7 +127,10 @@ export function titleOf({ id, name, application, service, slot }: WorkloadView):
   return name || (application === "" ? id : `${application}/${service}.${slot}`);
 }
 
-/** Returns for how long the process of a workload has run at `nowMs`, milliseconds; undefined if it does not run. */
+/**
+ * Returns how long a workload's process has been running at `nowMs`, in milliseconds, or undefined if the
+ * process is not running.
+ */
 export function runTimeMs(
   { status, startedAtMs }: Pick<WorkloadView, "status" | "startedAtMs">,
   nowMs: number,

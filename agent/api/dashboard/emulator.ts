@@ -1,12 +1,14 @@
-// The terminal emulator. It is larger than the rest of the dashboard, so it has a bundle of its own, which is loaded on demand.
+// The terminal emulator. It is larger than the rest of the dashboard, so it is bundled separately and loaded
+// on demand.
 
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import css from "@xterm/xterm/css/xterm.css" with { type: "text" };
 
-/** Fills an element with a terminal until the signal aborts. */
+/** Opens a terminal inside `parent`, and disposes of the terminal when `signal` aborts. */
 export function openEmulator(parent: HTMLElement, signal: AbortSignal): Terminal {
-  // The Content-Security-Policy disables the style elements that xterm.js creates, so a constructed style sheet follows them.
+  // The Content-Security-Policy disables the style elements that xterm.js creates, so their rules are copied
+  // into a constructed style sheet.
   const sheet = new CSSStyleSheet();
   document.adoptedStyleSheets = [sheet];
   const styles = () => [...parent.querySelectorAll("style")];
@@ -17,7 +19,7 @@ export function openEmulator(parent: HTMLElement, signal: AbortSignal): Terminal
   const fit = new FitAddon();
   terminal.loadAddon(fit);
   terminal.open(parent);
-  // Lets the keyboard's focus leave the terminal.
+  // Leaves Shift+Tab to the browser, so that the keyboard focus can leave the terminal.
   terminal.attachCustomKeyEventHandler(({ key, shiftKey }) => !(key === "Tab" && shiftKey));
   copyStyles();
   const restyled = new MutationObserver(copyStyles);

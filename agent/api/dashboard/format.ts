@@ -49,7 +49,10 @@ export function formatClock(ms: number): string {
   return CLOCK.format(ms);
 }
 
-/** Formats the day of a time: "Today", "Yesterday", or such as "Mon 28 Dec", with the year if that is another one. */
+/**
+ * Formats the date of a timestamp as "Today", "Yesterday" or, for example, "Mon 28 Dec". The year is added if
+ * it is not the current year.
+ */
 export function formatDay(ms: number, nowMs: number): string {
   const date = new Date(ms);
   const now = new Date(nowMs);
@@ -59,7 +62,7 @@ export function formatDay(ms: number, nowMs: number): string {
   return DAY.format(ms) + (date.getFullYear() === now.getFullYear() ? "" : ` ${date.getFullYear()}`);
 }
 
-/** Formats a time, such as "14:05:09", with its day unless that is today. */
+/** Formats a timestamp, such as "14:05:09". The date is added unless it is today. */
 export function formatTime(ms: number, nowMs: number): string {
   const day = formatDay(ms, nowMs);
   return day === "Today" ? formatClock(ms) : `${day} ${formatClock(ms)}`;
@@ -70,17 +73,20 @@ export function formatCount(count: number, thing: string): string {
   return `${count} ${thing}${count === 1 ? "" : "s"}`;
 }
 
-/** Maximum number of names in a sentence; the others are only counted. */
+/** Maximum number of names that are listed in a sentence. The rest appear as "N more". */
 const MAX_NAMES = 3;
 const LIST = new Intl.ListFormat("en-GB");
 
-/** Formats the first few of some names, such as "n1 and n2" or "a, b, c and 7 more". */
+/** Formats a list of names, abbreviated if it is long, such as "n1 and n2" or "a, b, c and 7 more". */
 export function formatNames(names: readonly string[]): string {
   const more = names.length - MAX_NAMES;
   return LIST.format(more > 1 ? [...names.slice(0, MAX_NAMES), `${more} more`] : names);
 }
 
-/** Maximum length of a name in the map of the cluster. Longer ones would overlap or be cut off at its edge. */
+/**
+ * Maximum length of a node name in the cluster map. Longer names would overlap or be cut off at the edge of
+ * the map.
+ */
 const MAP_NAME_LENGTH = 14;
 
 /** Shortens the name of a node for the map: omits the domain, then characters in the middle. */

@@ -8,7 +8,10 @@ const FIELDS = ["cpus", "memoryMib", "requests", "errors", "p95Ms"] as const;
 /** Resource use, requests and latency of a workload or node. */
 export type Metrics = Record<typeof FIELDS[number], number>;
 
-/** Values of the last hour, one per minute, oldest first. The last one is the average of the current minute. */
+/**
+ * Metrics of the last hour, one value per minute, oldest first. The last value is the average of the current
+ * minute so far.
+ */
 export type MetricsHistory = Record<typeof FIELDS[number], readonly number[]>;
 
 interface History {
@@ -19,7 +22,10 @@ interface History {
   count: number;
 }
 
-/** Stores the current metrics of all nodes and workloads, and the history of the last hour for those that are displayed. */
+/**
+ * Stores the current metrics of all nodes and workloads. The history of the last hour is kept only for nodes
+ * and workloads that are displayed.
+ */
 export class MetricsStore {
   readonly nodes = new Map<string, NodeMetrics>();
   #current = new Map<string, Metrics>();
@@ -44,7 +50,10 @@ export class MetricsStore {
     this.#wanted.clear();
   }
 
-  /** Discards the measurements of a node that no longer answers. Otherwise its rescheduled workloads would count twice. */
+  /**
+   * Discards the measurements of a node that no longer responds. Otherwise the workloads that were
+   * rescheduled from that node would count twice.
+   */
   drop(nodeId: string): void {
     if (this.nodes.delete(nodeId)) this.#current = sum(this.nodes.values());
   }
@@ -130,7 +139,7 @@ function sum(nodes: Iterable<NodeMetrics>): Map<string, Metrics> {
   return sums;
 }
 
-/** Shifts the values of a history so that the last one belongs to `minute`. */
+/** Shifts the values of a history so that the last value belongs to `minute`. */
 function advance(history: History, minute: number): void {
   const passed = history.minute === 0 ? 1 : Math.min(MINUTES, minute - history.minute);
   if (passed <= 0) return;

@@ -1,6 +1,6 @@
-// The dashboard: a program for the browser, which uses the API like any client. The agent serves its bundle.
-// connection.ts keeps the state of the cluster (cluster.ts, metrics.ts) up to date.
-// pages/ has the view of each route, components/ what they share.
+// The dashboard: a browser application that uses the API like any other client. The agent serves the bundle.
+// connection.ts keeps the state of the cluster (cluster.ts, metrics.ts) up to date. pages/ has the view of
+// each route, and components/ has the shared components.
 
 import { type ComponentChildren, render } from "preact";
 import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hooks";
@@ -138,7 +138,10 @@ function Frame(
   );
 }
 
-/** Says that the page is out of date, and how to go on if its node has died. A session is valid only on the node that opened it. */
+/**
+ * Banner that warns that the page is out of date, and explains how to open the dashboard on another node. A
+ * session is valid only on the node that created it.
+ */
 function LostBanner({ cluster }: { cluster: Cluster }) {
   const others = cluster.nodes.values().filter(({ isSelf, status }) => !isSelf && status === "live")
     .map(({ name }) => name).toArray().sort();

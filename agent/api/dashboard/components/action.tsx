@@ -100,7 +100,7 @@ function ActionDialog(
 
 /** Time for which a notice is visible, milliseconds. */
 const SHOWN_MS = 8_000;
-/** Time to read one character of a long notice, milliseconds. */
+/** Display time per character of a long notice, in milliseconds. */
 const CHARACTER_MS = 100;
 
 let show: (text: string) => void = () => {};

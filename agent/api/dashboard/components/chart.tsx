@@ -10,7 +10,7 @@ export interface ChartProps {
   /** One value per minute, oldest first. */
   values: readonly number[];
   format: (value: number) => string;
-  /** Current value; the last one of `values` by default. */
+  /** Current value; the last element of `values` by default. */
   now?: number;
   /** Value at the top of the vertical axis. Higher data values extend the axis. */
   limit?: number;

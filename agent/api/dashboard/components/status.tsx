@@ -4,7 +4,7 @@ import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_
 export type Tone = "bad" | "warn" | "busy" | "good" | "idle";
 
 const TONES: Readonly<Record<string, Tone>> = {
-  // Workloads
+  // Statuses of workloads
   running: "good",
   healthy: "good",
   completed: "idle",
@@ -18,15 +18,15 @@ const TONES: Readonly<Record<string, Tone>> = {
   stalled: "bad",
   failed: "bad",
   unreachable: "bad",
-  // Results of the check
+  // Results of `hypercore check`
   warning: "warn",
   critical: "bad",
-  // Nodes
+  // Statuses of nodes
   live: "good",
   cordoned: "warn",
   stale: "bad",
   left: "idle",
-  // Applications and their revisions
+  // Statuses of applications and revisions
   "rolling out": "busy",
   degraded: "warn",
   down: "bad",

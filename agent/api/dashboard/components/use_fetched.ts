@@ -12,13 +12,14 @@ export interface Fetched<T> {
   /** Response to the latest successful call; absent before the first one. */
   value?: T;
   problem?: string;
-  /** Whether the problem is that the token does not permit the call. */
+  /** Whether the call failed because the token does not permit it. */
   isDenied?: boolean;
 }
 
 /**
- * Hook that calls the agent when the component is mounted, and again whenever `version` changes. Derive `version` from the cluster
- * state that affects the response. A call in progress is completed first: in an outage, changes can come faster than answers.
+ * Hook that calls the agent when the component is mounted, and again whenever `version` changes. Derive
+ * `version` from the cluster state that affects the response. A call in progress is never cancelled by a new
+ * version, because during an outage the version can change faster than the agent responds.
  */
 export function useFetched<T>(call: (signal: AbortSignal) => Promise<T>, version: unknown): Fetched<T> {
   const [fetched, setFetched] = useState<Fetched<T>>({});

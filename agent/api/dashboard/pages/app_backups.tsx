@@ -4,7 +4,7 @@ import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 
-/** Interval at which scheduled backups appear, milliseconds. */
+/** How often the list is refreshed to show new scheduled backups, in milliseconds. */
 const REFRESH_MS = 30_000;
 
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
@@ -14,7 +14,7 @@ export function AppBackups({ application }: { application: string }) {
     (signal) => api.apps.listBackups({ application }, { signal }),
     `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
   );
-  // Backups are closed to tokens with a scope.
+  // Scoped tokens may not list backups, so the section is hidden.
   if (isDenied) return null;
   return (
     <section>

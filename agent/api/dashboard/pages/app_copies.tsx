@@ -5,10 +5,13 @@ import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { dataOf } from "./copies.ts";
 import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
 
-/** Interval at which backups and the progress of copies are fetched from all nodes, milliseconds. */
+/** How often backups and the resync progress of volume copies are fetched from all nodes, in milliseconds. */
 const REFRESH_MS = 15_000;
 
-/** The volumes and folders of an application: where their copies are, and which have none. */
+/**
+ * Lists an application's volumes and directories, with the nodes that store copies of each, and marks data
+ * that has no second copy.
+ */
 export function AppCopies({ cluster, app }: { cluster: Cluster; app: AppState }) {
   const places = app.services.flatMap(({ volumes, copies }) => [volumes, copies].flatMap(Object.entries));
   const { value, problem } = useFetched(

@@ -6,7 +6,7 @@ import { Icon } from "../components/icon.tsx";
 import { Status } from "../components/status.tsx";
 import { useFetched } from "../components/use_fetched.ts";
 
-/** All applications, with the replicas of their services. */
+/** Page that lists all applications, with the replicas of each service. */
 export function AppList({ cluster }: { cluster: Cluster }) {
   return (
     <>
@@ -16,7 +16,10 @@ export function AppList({ cluster }: { cluster: Cluster }) {
   );
 }
 
-/** A card for each application. Of more than `limit`, those that are not running are shown first, and the rest is a link. */
+/**
+ * Shows a card for each application. If there are more than `limit`, applications that are not running come
+ * first, and a link replaces the remaining cards.
+ */
 export function AppCards({ cluster, limit = Infinity }: { cluster: Cluster; limit?: number }) {
   const { value, problem } = useFetched(
     async (signal) => (await api.apps.list({}, { signal })).applications,

@@ -3,15 +3,17 @@ import type { Cluster } from "../cluster.ts";
 import { formatTime } from "../format.ts";
 import { LogView } from "./log_view.tsx";
 
-/** A part of an application's log. */
+/** Selects which part of an application's log is shown. */
 export interface LogChoice {
-  /** Empty for all services. */
+  /** Name of the service whose log is shown; empty for all services. */
   service: string;
-  /** Milliseconds since the epoch; absent for the latest lines. */
+  /**
+   * Time at which the displayed log ends, in milliseconds since the epoch. Absent to show the latest lines.
+   */
   untilMs?: number;
 }
 
-/** Log of an application or of one of its services, now or until a time in the past. */
+/** Shows the log of an application or of a single service, either live or up to a time in the past. */
 export function AppLog(
   { cluster, app, choice: { service, untilMs }, onChoose }: {
     cluster: Cluster;

@@ -22,10 +22,15 @@ import { Troubles } from "./trouble_list.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { WorkloadTable } from "./workload_list.tsx";
 
-/** Interval at which the state is fetched without a visible change, milliseconds. A token with a scope receives no events. */
+/**
+ * How often the application's state is polled, in milliseconds. Polling is needed because a scoped token
+ * receives no events.
+ */
 const REFRESH_MS = 10_000;
 
-/** Page of an application: its addresses, troubles, incidents, copies, log, replicas and revisions. */
+/**
+ * Page of an application, with addresses, problems, incidents, volume copies, log, replicas and revisions.
+ */
 export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
   const { value: app, problem } = useFetched(
     async (signal) => (await api.apps.list({ application: name }, { signal })).applications[0],
@@ -213,7 +218,10 @@ function AppActions({ name }: { name: string }) {
   );
 }
 
-/** Passes each step of a rollout to `report`, and returns its outcome. Throws an Error with the reason if the rollout fails. */
+/**
+ * Passes each step of a rollout to `report`, and returns the rollout's outcome. Throws an Error with the
+ * reason if the rollout fails.
+ */
 async function follow(
   events: AsyncIterable<RolloutEvent>,
   report: (step: string) => void,

@@ -3,30 +3,35 @@ import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Tone } from "../components/status.tsx";
 import { formatDuration, formatNames } from "../format.ts";
 
-/** A volume or folder of an application, and how safe it is. */
+/** A volume or directory of an application, and how well the data is protected against the loss of a node. */
 export interface AppData {
-  /** Name of the volume, or path of the folder. */
+  /** Name of the volume, or path of the directory. */
   key: string;
   title: string;
-  /** Names of the services that use it. */
+  /** Names of the services that mount the volume or directory. */
   services: string[];
   tone: Tone;
-  /** Such as "2 copies in sync" or "No copy". */
+  /** Summary of the data's redundancy, such as "2 copies in sync" or "No copy". */
   verdict: string;
-  /** The nodes that store it. `state` is empty for data that is not mirrored, while its node is reachable. */
+  /**
+   * The nodes that store the data. For unmirrored data, `state` is empty as long as the node is reachable.
+   */
   places: { node: string; state: string; tone: Tone }[];
   notes: string[];
 }
 
 export interface CopyFacts {
-  /** The cluster's volumes, with details that only their nodes know; empty until these have answered. */
+  /**
+   * The cluster's volumes, with details that only the storing nodes know. Empty until those nodes have
+   * responded.
+   */
   volumes: readonly Volume[];
-  /** Names of the live nodes. A failure shows here sooner than in the rest. */
+  /** Names of the live nodes. This set reflects a node failure sooner than the state of the volumes does. */
   live: ReadonlySet<string>;
   nowMs: number;
 }
 
-/** Returns the volumes and folders of an application, those that are least safe first. */
+/** Returns the volumes and directories of an application, with the least protected data first. */
 export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
   const uses = services.flatMap((service) => Object.keys(service.volumes).map((key) => ({ key, service })));
   const data = Array.from(Map.groupBy(uses, ({ key }) => key), ([key, users]): AppData => {
@@ -52,14 +57,18 @@ export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
 
 type Safety = Pick<AppData, "tone" | "verdict" | "places" | "notes">;
 
-/** `text` is an entry of `ServiceState.copies`, such as "n1 in sync, n2 missing". */
+/**
+ * Rates the redundancy of a mirrored volume. `text` is an entry of `ServiceState.copies`, such as "n1 in
+ * sync, n2 missing".
+ */
 function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume }): Safety {
   const places = text.split(", ").map((entry): AppData["places"][number] => {
     const [node, ...words] = entry.split(" ");
     const listed = volume?.copies.find((copy) => copy.node === node);
     if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
     if (words.join(" ") === "unconfirmed") return { node, state: "unconfirmed", tone: "warn" };
-    // Only the list knows of a mirror that has rebooted, and that its holder has not dropped yet.
+    // `text` still says "in sync" for a mirror that has rebooted and that the primary has not dropped yet.
+    // Only the volume list shows that such a mirror is resyncing.
     if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
       return { node, state: "in sync", tone: "good" };
     }

@@ -9,27 +9,35 @@ import { versionOf } from "./app_list.tsx";
 import type { LogChoice } from "./app_log.tsx";
 import { type Episode, episodesOf, periodOf } from "./past.ts";
 
-/** Number of episodes that are shown without a click. */
+/** Number of episodes (groups of related incidents) that are shown before the user expands the list. */
 const SHOWN = 5;
-/** Number of the incidents of one episode that are shown without a click. */
+/** Number of incidents per episode that are shown before the user expands the list. */
 const SHOWN_AFFECTED = 3;
-/** Number of the downtimes of one episode that are shown without a click. */
+/** Number of downtime rows per episode that are shown before the user expands the list. */
 const SHOWN_ROWS = 10;
-/** Number of incidents that are fetched; the agent sends no more. */
+/** Number of incidents to fetch. This is also the maximum that the agent sends. */
 const LIMIT = 200;
-/** Interval at which incidents are fetched without a visible change, milliseconds. */
+/** How often the incidents are polled when the cluster state does not change, in milliseconds. */
 const REFRESH_MS = 10_000;
-/** Time after the start of an incident until which its log is shown, milliseconds. The times of lines can be two seconds late. */
+/**
+ * How far the displayed log extends past the start of an incident, in milliseconds. The timestamps of log
+ * lines can be two seconds late.
+ */
 const LOG_AFTER_MS = 5_000;
 
 interface IncidentsProps {
   cluster: Cluster;
-  /** Absent for the incidents of all applications and workloads. */
+  /**
+   * Application whose incidents are shown. Absent to show the incidents of all applications and workloads.
+   */
   application?: string;
   onShowLog?: (choice: LogChoice) => void;
 }
 
-/** The latest incidents: when, what failed, what the cluster did, and for how long nothing served. */
+/**
+ * Lists the latest incidents: when each happened, what failed, how the cluster reacted, and how long the
+ * outage lasted.
+ */
 export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
   const [count, setCount] = useState(SHOWN);
   const { value, problem } = useFetched(
@@ -78,7 +86,8 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
       services.map((service) => ({ name: prefix + service, text }))
     );
   });
-  // The lines that explain a failed update come at its end.
+  // For a failed update, the log is shown up to the end of the incident, because the lines that explain the
+  // failure come last.
   const untilMs = (kind === "failed-update" ? endedAtMs ?? startedAtMs : startedAtMs) + LOG_AFTER_MS;
   const tone = endedAtMs === undefined
     ? "bad"

@@ -10,16 +10,16 @@ export interface LogLine {
   text: string;
   /** Time when the line was written, in milliseconds since the epoch. */
   atMs: number;
-  /** Its container, such as "web.1 n2". */
+  /** The container that wrote the line, such as "web.1 n2". */
   source: string;
 }
 
 /** The latest lines of several containers, assembled from chunks that can end anywhere. */
 export class LogLines {
   lines: readonly LogLine[] = [];
-  /** The incomplete last line of each source that has one, without its line break. */
+  /** For each container whose output does not end with a line break, the incomplete last line. */
   readonly #rests = new Map<string, { decoder: TextDecoder; text: string; number?: number }>();
-  /** Number of lines so far. */
+  /** Number of log lines received so far. */
   #count = 0;
 
   add(data: Uint8Array, { atMs, source }: Pick<LogLine, "atMs" | "source">): void {
@@ -41,7 +41,10 @@ export class LogLines {
   }
 }
 
-/** Omits what a program has overwritten after a carriage return. Keeps one at the end, because a line feed may follow. */
+/**
+ * Drops the text that a program has overwritten by printing a carriage return. A trailing carriage return is
+ * kept, because a line feed may follow.
+ */
 function latest(text: string): string {
   return text.slice(text.lastIndexOf("\r", text.length - 2) + 1);
 }

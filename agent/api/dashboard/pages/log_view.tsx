@@ -96,7 +96,10 @@ export function LogView(
   );
 }
 
-/** `today` is any time of the current day, so that it rarely changes. */
+/**
+ * Renders one log line. `today` is a fixed time of the current day rather than the current time, so that the
+ * line is rarely rendered again.
+ */
 const Line = memo(
   ({ line: { text, atMs, source }, wanted, today }: { line: LogLine; wanted: string; today: number }) => {
     return (
