@@ -215,12 +215,12 @@ Deno.test("commands read the files of a project only through openPath", () => {
     "cli/commands/apps/consent/state.ts",
     "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
-    "cli/commands/apps/docker/engine.ts",
+    "cli/commands/migration/docker/engine.ts",
     "cli/commands/apps/docker/left_mounts.ts",
     "cli/commands/apps/docker/survey.ts",
     "cli/commands/apps/journal/files.ts",
-    "cli/commands/apps/mounts/root.ts",
-    "cli/commands/apps/notes.ts",
+    "cli/commands/apps/deployment/root.ts",
+    "cli/commands/apps/deployment/notes.ts",
     "cli/compose/project_path.ts",
   ]);
 });
@@ -240,9 +240,9 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
       // These pass the project to a module that asks for consent.
       "cli/commands/apps/consent/user_home.ts",
       "cli/commands/apps/deploy.ts",
-      "cli/commands/apps/read_project.ts",
-      "cli/commands/apps/way_back/mod.ts",
-      "cli/commands/apps/way_back/selection.ts",
+      "cli/commands/apps/project/read_project.ts",
+      "cli/commands/migration/to_docker/mod.ts",
+      "cli/commands/migration/to_docker/selection.ts",
       "cli/compose/mod.ts",
       // These only show the project, or take names from it.
       "cli/commands/apps/config.ts",

@@ -14,7 +14,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { situationText } from "../../output/findings.ts";
 import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
-import { changesJson } from "./rollout.ts";
+import { changesJson } from "./rollout/rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
 
 /** Number of incidents that are shown. */

@@ -7,9 +7,9 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions, ConsentOptions } from "../../options/mod.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import { NotePrinter } from "./notes.ts";
-import { build } from "./prepare.ts";
-import { readProject, selectServices } from "./read_project.ts";
+import { NotePrinter } from "./deployment/notes.ts";
+import { build } from "./images/prepare.ts";
+import { readProject, selectServices } from "./project/read_project.ts";
 import { printDone } from "../../output/done.ts";
 
 /** What a build can reach outside its project. The rest needs consent only once a service runs. */

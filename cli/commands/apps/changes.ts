@@ -6,8 +6,8 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
-import { NotePrinter } from "./notes.ts";
-import { followRollout, type Rollout } from "./rollout.ts";
+import { NotePrinter } from "./deployment/notes.ts";
+import { followRollout, type Rollout } from "./rollout/rollout.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
 
 type Options = ClientOptions & { verbose?: true; json?: true };

@@ -8,7 +8,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { composeInput } from "../project.ts";
-import { readProject, selectServices } from "./read_project.ts";
+import { readProject, selectServices } from "./project/read_project.ts";
 
 const LISTS = ["services", "volumes", "networks", "profiles", "images"] as const;
 

@@ -4,19 +4,19 @@ import { connectApi } from "../../client/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import type { DeployOptions, ProjectSource } from "./deployment.ts";
-import { hasBarrier, liftUnneededBarrier } from "./docker/barrier.ts";
+import type { DeployOptions, ProjectSource } from "./deployment/deployment.ts";
+import { hasBarrier, liftUnneededBarrier } from "../migration/docker/barrier.ts";
 import { isMigrated } from "./docker/present.ts";
-import { confirmFormerVersions } from "./docker/versions.ts";
-import { barDocker, planBarrier } from "./docker/writers.ts";
+import { confirmFormerVersions } from "../migration/docker/versions.ts";
+import { barDocker, planBarrier } from "../migration/coexistence/writers.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { checkChoices } from "./mounts/kept.ts";
 import { readSettled } from "./mounts/known_folders.ts";
-import { reportCovers } from "./mounts/covering.ts";
-import { readProject, selectServices } from "./read_project.ts";
+import { reportCovers } from "./data/covering.ts";
+import { readProject, selectServices } from "./project/read_project.ts";
 import { carryOut, tryOut, warn } from "./steps/carry_out.ts";
 import { confirm, deploymentOf, plan } from "./steps/plan.ts";
-import { projectForUp } from "./up.ts";
+import { projectForUp } from "./project/up_flags.ts";
 
 /**
  * Runs `hypercore deploy [SERVICE…]` and `up`. Asks for consent to what the Compose files reach outside the project or the application, builds the images

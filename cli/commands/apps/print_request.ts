@@ -8,11 +8,11 @@ import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import type { DeployOptions } from "./deployment.ts";
+import type { DeployOptions } from "./deployment/deployment.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { belongsToNode } from "../../../agent/spec/system_paths.ts";
-import { NotePrinter } from "./notes.ts";
-import type { Paragraph } from "./question.ts";
+import { NotePrinter } from "./deployment/notes.ts";
+import type { Paragraph } from "./deployment/question.ts";
 import { planMountsOffline } from "./mounts/mod.ts";
 import type { CopyPlan } from "./mounts/copies.ts";
 

@@ -7,8 +7,8 @@ import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import { readProject, selectServices } from "./read_project.ts";
-import type { DeployOptions } from "./deployment.ts";
+import { readProject, selectServices } from "./project/read_project.ts";
+import type { DeployOptions } from "./deployment/deployment.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",

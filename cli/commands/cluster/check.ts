@@ -6,7 +6,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { worstStatus } from "../../../agent/operations/loss/list/grouping.ts";
 import { adviceText, checkText } from "../../output/findings.ts";
 import { printable } from "../../output/mod.ts";
-import type { NotePrinter } from "../apps/notes.ts";
+import type { NotePrinter } from "../apps/deployment/notes.ts";
 
 /** Runs `hypercore check [APP]`. Returns the exit code of a monitoring plugin; see {@linkcode checkCode}. */
 export async function check(

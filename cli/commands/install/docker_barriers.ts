@@ -1,8 +1,8 @@
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
-import { DockerEngine } from "../apps/docker/engine.ts";
-import { LABEL, unblockCommands } from "../apps/docker/network_barrier.ts";
+import { DockerEngine } from "../migration/docker/engine.ts";
+import { LABEL, unblockCommands } from "../migration/docker/network_barrier.ts";
 
 /**
  * Throws {@linkcode CommandError} if `uninstall` would leave projects blocked in Docker, unless it is forced. Prints how Docker alone

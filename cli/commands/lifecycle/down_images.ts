@@ -9,7 +9,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { serviceNameOf } from "../../parse/values.ts";
-import { readProject, selectServices } from "../apps/read_project.ts";
+import { readProject, selectServices } from "../apps/project/read_project.ts";
 import { composeInput } from "../project.ts";
 import { down } from "./stop.ts";
 import type { TargetOptions } from "./targets.ts";

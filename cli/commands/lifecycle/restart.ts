@@ -3,7 +3,7 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Io } from "../../io.ts";
 import type { ConsentOptions } from "../../options/mod.ts";
-import { isRootOnNode } from "../apps/mounts/root.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
 import { stopTimeoutMs } from "./stop.ts";
 import { findTargets, perform, type Selection, type TargetOptions, type Targets } from "./targets.ts";
 

@@ -28,7 +28,7 @@ export async function deleteProjectVolumes(
       `Cannot delete the volumes of "${application}": it is not deployed; run this in its project directory, or use "hypercore volume remove"`,
     );
   }
-  const { readProject } = await import("../apps/read_project.ts");
+  const { readProject } = await import("../apps/project/read_project.ts");
   const { services } = (await readProject({ ...options, services: [] }, io)).application;
   const mounting = services.map(({ name, template }) => ({
     application,

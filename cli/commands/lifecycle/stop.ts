@@ -7,7 +7,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import { liftUnneededBarrier } from "../apps/docker/barrier.ts";
+import { liftUnneededBarrier } from "../migration/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
 import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";

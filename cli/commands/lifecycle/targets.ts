@@ -4,7 +4,7 @@ import { findApplication } from "../../client/names.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { followRollout, type Rollout } from "../apps/rollout.ts";
+import { followRollout, type Rollout } from "../apps/rollout/rollout.ts";
 import { resolveNames } from "../project.ts";
 import { projectPart } from "./project_part.ts";
 import { printDone } from "../../output/done.ts";

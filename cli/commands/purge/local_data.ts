@@ -13,8 +13,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Api } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { hasBarrier } from "../apps/docker/barrier.ts";
-import { type DockerContainer, DockerEngine, storedContainers } from "../apps/docker/engine.ts";
+import { hasBarrier } from "../migration/docker/barrier.ts";
+import { type DockerContainer, DockerEngine, storedContainers } from "../migration/docker/engine.ts";
 import {
   containersUsing,
   deleteDockerLeftovers,

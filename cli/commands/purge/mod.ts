@@ -17,7 +17,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
 import { JOURNALS, openJournals } from "../apps/journal/files.ts";
 import { awaitJournal } from "../apps/journal/guard.ts";
-import { isRootOnNode } from "../apps/mounts/root.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
 import { resolveApplication, resolveNames } from "../project.ts";
 import { deleteLocalData, findLocalData, type PurgeCommand } from "./local_data.ts";
 import { planPurge, type PurgePlan } from "./plan.ts";

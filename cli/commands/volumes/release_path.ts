@@ -9,7 +9,7 @@ import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import { isRootOnNode } from "../apps/mounts/root.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
 
 /**
  * Removes the path of a covered folder whose volume will not return, because this node is a former home, or the volume was given up.

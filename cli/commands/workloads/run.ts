@@ -94,7 +94,7 @@ export async function run(
 async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Promise<RunOptions["volume"]> {
   const isRelative = ({ source }: { source: string }) => source.startsWith(".");
   if (!options.volume?.some(isRelative)) return options.volume;
-  const { isRootOnNode } = await import("../apps/mounts/root.ts");
+  const { isRootOnNode } = await import("../apps/deployment/root.ts");
   if (!isRootOnNode({ options, io })) return options.volume;
   return options.volume.map((each) =>
     isRelative(each) ? { ...each, source: resolve(io.cwd(), each.source) } : each

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Move, moveProblem } from "../../commands/apps/docker/choices.ts";
-import type { DockerContainer } from "../../commands/apps/docker/engine.ts";
+import type { DockerContainer } from "../../commands/migration/docker/engine.ts";
 
 Deno.test("a move from Docker ends the project's Traefik, but no other inactive service", () => {
   const problemWith = (Image: string) => {

@@ -1,7 +1,7 @@
 /** Part of `make test-long NAME=clusters`: a real Docker engine and an application never write the same real path. */
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { planBarrier } from "../../../cli/commands/apps/docker/writers.ts";
+import { planBarrier } from "../../../cli/commands/migration/coexistence/writers.ts";
 import { checkDockerBarriers } from "../../../cli/commands/install/docker_barriers.ts";
 import type { Io } from "../../../cli/io.ts";
 import { ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -22,7 +22,7 @@ import { grantConsent } from "../consent/mod.ts";
 import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
 import { requireClosedFolder } from "../mounts/home.ts";
-import { isRootOnNode } from "../mounts/root.ts";
+import { isRootOnNode } from "../deployment/root.ts";
 import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
 import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
 

@@ -4,8 +4,8 @@ import { fake } from "../../../../tests/support/fake.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
-import { NotePrinter } from "../notes.ts";
-import { buildImage } from "../prepare.ts";
+import { NotePrinter } from "../deployment/notes.ts";
+import { buildImage } from "../images/prepare.ts";
 import { BuildInputs } from "./build_inputs.ts";
 import { BUILDER } from "./testing.ts";
 

@@ -9,7 +9,7 @@ import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import type { ConsentOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
-import { type Paragraph, textOf } from "../question.ts";
+import { type Paragraph, textOf } from "../deployment/question.ts";
 import { type Consent, grantName } from "./review.ts";
 import { statePath } from "./state.ts";
 

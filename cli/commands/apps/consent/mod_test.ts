@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Io } from "../../../io.ts";
-import { NotePrinter } from "../notes.ts";
-import { buildImage } from "../prepare.ts";
+import { NotePrinter } from "../deployment/notes.ts";
+import { buildImage } from "../images/prepare.ts";
 import { serveFakeApi } from "../../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../../testing/run_cli.ts";
 

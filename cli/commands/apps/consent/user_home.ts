@@ -15,8 +15,8 @@ import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import { homesOfAccounts } from "../../sudo_user.ts";
 import { type ProjectKey, readConsent, statePath } from "./state.ts";
-import type { Deployment, ProjectSource } from "../deployment.ts";
-import { isRootOnNode } from "../mounts/root.ts";
+import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
+import { isRootOnNode } from "../deployment/root.ts";
 
 /** The usual home directories. After `checkout`, the node may have no account for one. */
 const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
@@ -119,8 +119,8 @@ async function pathsInDocker(
   { application, folder }: ProjectKey,
   io: ProjectSource["io"],
 ): Promise<string[]> {
-  const { DockerEngine } = await import("../docker/engine.ts");
-  const { projectsNamed, projectsOf } = await import("../docker/project.ts");
+  const { DockerEngine } = await import("../../migration/docker/engine.ts");
+  const { projectsNamed, projectsOf } = await import("../../migration/docker/project.ts");
   // The migration reports why Docker does not respond.
   const docker = await DockerEngine.find(io)?.state().catch(() => undefined);
   if (docker === undefined) return [];

@@ -23,7 +23,7 @@ import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
-import { isOnNode } from "../mounts/root.ts";
+import { isOnNode } from "../deployment/root.ts";
 import { homeOfSudoUser } from "../../sudo_user.ts";
 import { stateFolder } from "./state.ts";
 

@@ -4,12 +4,12 @@ import { create } from "@bufbuild/protobuf";
 import { type SharedVolume, SharedVolumeSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
-import type { Planned } from "../planned.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import type { Planned } from "../plan/planned.ts";
 import { mountsOfOthers, sharedVolumePath } from "../mounts/shared_volumes.ts";
 import { volumeCopies } from "./choices.ts";
-import type { DockerState } from "./engine.ts";
-import type { DockerProject } from "./project.ts";
+import type { DockerState } from "../../migration/docker/engine.ts";
+import type { DockerProject } from "../../migration/docker/project.ts";
 
 /**
  * Returns the names of the volumes that an application brings from Docker's `project`, and that `later` ones mount too. Throws

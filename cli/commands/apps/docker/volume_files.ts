@@ -3,7 +3,7 @@
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { diskUsage } from "../mounts/disks.ts";
-import type { DockerVolume } from "./engine.ts";
+import type { DockerVolume } from "../../migration/docker/engine.ts";
 
 /**
  * Returns the maps of an engine with `userns-remap`, whose root folder ends with the first ids; undefined if the ranges are unknown.

@@ -6,7 +6,7 @@
 import { existsSync, readdirSync } from "node:fs";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
-import type { Changes } from "./changes.ts";
+import type { Changes } from "../deployment/changes.ts";
 
 /** Folder of the journals, in the agent's data directory for root on a node, and else in the user's state. */
 export const JOURNALS = "deployments";

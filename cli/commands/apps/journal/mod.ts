@@ -9,9 +9,9 @@ import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { stateFolder } from "../consent/state.ts";
-import type { Deployment } from "../deployment.ts";
-import { rootAccess } from "../mounts/root.ts";
-import type { Changes, Journal } from "./changes.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { rootAccess } from "../deployment/root.ts";
+import type { Changes, Journal } from "../deployment/changes.ts";
 import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 

@@ -1,11 +1,11 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { findApplication } from "../../../client/names.ts";
-import { restoreBarrier } from "../docker/barrier.ts";
-import { DockerEngine } from "../docker/engine.ts";
+import { restoreBarrier } from "../../migration/docker/barrier.ts";
+import { DockerEngine } from "../../migration/docker/engine.ts";
 import { returnToDocker, type Undoing } from "../docker/undo.ts";
-import { followRollout } from "../rollout.ts";
-import type { Journal, StoppedServices } from "./changes.ts";
+import { followRollout } from "../rollout/rollout.ts";
+import type { Journal, StoppedServices } from "../deployment/changes.ts";
 
 /**
  * Starts again what a deployment has stopped. Can be repeated, and throws `CommandError` if the agent or Docker does not answer. Returns

@@ -2,8 +2,8 @@
 
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { DeployOptions, Mounting } from "../deployment.ts";
-import { isOnNode, isRootOnNode } from "./root.ts";
+import type { DeployOptions, Mounting } from "../deployment/deployment.ts";
+import { isOnNode, isRootOnNode } from "../deployment/root.ts";
 
 /**
  * Returns the kind of a deployment or job, and its options with a remembered `--no-in-place`. Throws {@linkcode UsageError} if `--in-place`

@@ -7,14 +7,14 @@ import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { realPath } from "../../../compose/reaches.ts";
-import type { Deployment } from "../deployment.ts";
-import { isProtected, type Protection } from "../protection.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { isProtected, type Protection } from "../deployment/protection.ts";
 import { bindsOf } from "./binds.ts";
 import { mayBeHere } from "./facts.ts";
 import { mountsOfOthers } from "./shared_volumes.ts";
 import { excludedFolders, includedFolders } from "./exclusions.ts";
 import { type CoverFacts, foldersAround, type ForeignPath } from "./folders_to_cover.ts";
-import { rootAccess } from "./root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /** Matches the folders in which a machine, or one of its users, keeps the files of many programs. */
 const COMMON_FOLDER =

@@ -3,7 +3,7 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import type { PathRow } from "./decide.ts";
 import { type CoverFacts, obstacleOf } from "./folders_to_cover.ts";
 

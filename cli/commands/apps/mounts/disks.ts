@@ -4,9 +4,9 @@ import { statfsSync } from "node:fs";
 import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { CopiedFolder, Deployment } from "../deployment.ts";
-import type { Paragraph } from "../question.ts";
-import { isRootOnNode } from "./root.ts";
+import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
+import type { Paragraph } from "../deployment/question.ts";
+import { isRootOnNode } from "../deployment/root.ts";
 
 /** Says which folders leave their disks, because volumes are in the data directory. Returns undefined if none does. */
 export function diskChangeParagraph(

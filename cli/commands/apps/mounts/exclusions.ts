@@ -6,7 +6,7 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Mounting } from "../deployment.ts";
+import type { Mounting } from "../deployment/deployment.ts";
 import { bindsOf } from "./binds.ts";
 
 /** Returns the paths that are never covered. Throws {@linkcode UsageError} for one that nothing uses, or that is covered already. */

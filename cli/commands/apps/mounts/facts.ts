@@ -13,12 +13,12 @@ import { resolvePath } from "../../../compose/project_path.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Mounting } from "../deployment.ts";
+import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 import { entriesAt, isSmall } from "./content.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
 import { excludedFolders, includedFolders } from "./exclusions.ts";
-import { rootAccess } from "./root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /** Returns the bind mounts of a project as it was read. */
 export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "known">): PathMount[] {

@@ -14,7 +14,7 @@ import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { pack } from "../../../local_tar.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { digestOfFiles } from "./content.ts";
 import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 

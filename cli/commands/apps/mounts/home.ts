@@ -13,9 +13,9 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { HostMounts } from "../consent/review.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
-import { isRootOnNode, rootAccess } from "./root.ts";
+import { isRootOnNode, rootAccess } from "../deployment/root.ts";
 
 /** A deployment or job. */
 export type AtHome = Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">;

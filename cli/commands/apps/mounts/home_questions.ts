@@ -1,8 +1,8 @@
 /** The questions at a project's home that `--yes` does not answer. */
 
 import { formatLines } from "../../../output/mod.ts";
-import type { Deployment, Mounting } from "../deployment.ts";
-import { insist } from "../question.ts";
+import type { Deployment, Mounting } from "../deployment/deployment.ts";
+import { insist } from "../deployment/question.ts";
 
 /** Asks before a deployment undoes what `update` has done. Throws like {@linkcode insist}. */
 export async function confirmReverts(deployment: Deployment): Promise<void> {

@@ -18,7 +18,7 @@ import { AppFoldersSchema, type Service } from "../../../../proto/gen/hypercore/
 import { type MountSources, MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment, DeployOptions } from "../deployment.ts";
+import type { Deployment, DeployOptions } from "../deployment/deployment.ts";
 
 /** The mounts that go on with their volumes, whatever the Compose file says. */
 export interface KeptMounts {

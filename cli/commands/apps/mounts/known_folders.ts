@@ -6,9 +6,9 @@ import { type Api, connectApi } from "../../../client/mod.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
-import { rootAccess } from "./root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /** Returns what the cluster remembers of a project's folders. */
 export function knownFolders(

@@ -5,7 +5,7 @@ import { mountName } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { realPath } from "../../../compose/reaches.ts";
-import type { Deployment } from "../deployment.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 
 /** What a clone has of a folder with data. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore", "lost+found"];

@@ -6,9 +6,9 @@
 import { create } from "@bufbuild/protobuf";
 import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
-import type { Mounting } from "../deployment.ts";
-import { type Protection, protectionOf } from "../protection.ts";
-import type { Paragraph } from "../question.ts";
+import type { Mounting } from "../deployment/deployment.ts";
+import { type Protection, protectionOf } from "../deployment/protection.ts";
+import type { Paragraph } from "../deployment/question.ts";
 import { coverFacts, type CoverRequest } from "./cover_facts.ts";
 import { applyCovering, type CoverPlan, planCovering } from "./cover_plan.ts";
 import { requireCovers } from "./cover_refusals.ts";

@@ -4,8 +4,8 @@ import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { Reach } from "../../../compose/types.ts";
 import type { PathRow } from "./decide.ts";
-import type { Mounting } from "../deployment.ts";
-import { rootAccess } from "./root.ts";
+import type { Mounting } from "../deployment/deployment.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /**
  * Returns the reaches of a project with these rows. At home, a path is one if it leads out of the project, or if a symbolic link leads it

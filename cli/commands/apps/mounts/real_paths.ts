@@ -11,13 +11,13 @@ import { isFileName } from "../../../compose/service/volumes.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
-import type { Mounting } from "../deployment.ts";
+import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf, isDeployed } from "./binds.ts";
 import { smallContent } from "./content.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
 import { nodePathOf } from "./path_reaches.ts";
-import { rootAccess } from "./root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /** An entry that the node's allowlist lacks for the application. */
 export interface Allowance {

@@ -13,11 +13,11 @@ import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment, Mounting } from "../deployment.ts";
-import { insist, type Paragraph } from "../question.ts";
+import type { Deployment, Mounting } from "../deployment/deployment.ts";
+import { insist, type Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
 import { rowsAtHome } from "./real_paths.ts";
-import { rootAccess } from "./root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /** Maximum number of replicas that are inspected at the same time. */
 const MAX_PARALLEL = 16;

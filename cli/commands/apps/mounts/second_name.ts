@@ -8,7 +8,7 @@ import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { PathRow } from "./decide.ts";
-import type { Mounting } from "../deployment.ts";
+import type { Mounting } from "../deployment/deployment.ts";
 import { rowsAtHome } from "./real_paths.ts";
 
 /**

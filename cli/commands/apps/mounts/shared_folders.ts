@@ -6,7 +6,7 @@ import type { GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_
 import type { SharedFolder } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Paragraph } from "../question.ts";
+import type { Paragraph } from "../deployment/question.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 
 /** A mount that gets the live files of another application's folder. */

@@ -11,8 +11,8 @@ import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/servi
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment.ts";
-import { rootAccess } from "./root.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { rootAccess } from "../deployment/root.ts";
 import { needsCover } from "../../../../runtime/volumes/mount_table.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;

@@ -1,15 +1,15 @@
 /** The steps of a deployment that make its images and volumes. */
 
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
-import { Copier, planTransfers, requireRoom } from "../copier.ts";
-import { beginCopy, hasCopies } from "../copy_record.ts";
+import { Copier, planTransfers, requireRoom } from "../data/copier.ts";
+import { beginCopy, hasCopies } from "../mounts/copy_record.ts";
 import { isMoving, noteBarriers, stopDocker, takeImages } from "../docker/docker_move.ts";
 import { volumeFolders } from "../docker/plan.ts";
-import { consentToCover, stopUsers } from "../mounts/covering.ts";
+import { consentToCover, stopUsers } from "../data/covering.ts";
 import { pendingPaths } from "../mounts/mod.ts";
-import type { Attempt } from "../planned.ts";
-import { buildsOf } from "../read_project.ts";
-import { Room } from "../room.ts";
+import type { Attempt } from "../plan/planned.ts";
+import { buildsOf } from "../project/read_project.ts";
+import { Room } from "../data/room.ts";
 import { fillPaths } from "../mounts/filled.ts";
 import { sendImage } from "../mounts/sent_image.ts";
 
@@ -63,7 +63,7 @@ async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interru
   const changesData = mounts.images.length + builds.length > 0 || move !== undefined ||
     mounts.missing.length + mounts.allowances.length > 0 || hasCopies(project.application);
   if (folders.length === 0 && (isDryRun || !changesData)) return [];
-  const { build, validate } = await import("../prepare.ts");
+  const { build, validate } = await import("../images/prepare.ts");
   const preparation = {
     ...deployment,
     ...request,

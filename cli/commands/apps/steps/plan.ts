@@ -4,15 +4,15 @@ import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Note } from "../../../output/notes.ts";
-import { offerBackup } from "../backup_offer.ts";
+import { offerBackup } from "../plan/backup_offer.ts";
 import { grantConsent } from "../consent/mod.ts";
 import { consentParagraph, reviewConsent } from "../consent/review.ts";
 import { statePath } from "../consent/state.ts";
-import { planCopyRecord } from "../copy_record.ts";
-import type { Deployment } from "../deployment.ts";
-import { DockerEngine } from "../docker/engine.ts";
+import { planCopyRecord } from "../mounts/copy_record.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { DockerEngine } from "../../migration/docker/engine.ts";
 import { checkMove, describeMove, planMove } from "../docker/mod.ts";
-import { pathsInDocker } from "../docker/other_projects.ts";
+import { pathsInDocker } from "../../migration/coexistence/other_projects.ts";
 import { type MovePlan, volumeFolders } from "../docker/plan.ts";
 import type { JointMove } from "../docker/survey.ts";
 import type { CommandJournal } from "../journal/mod.ts";
@@ -24,9 +24,9 @@ import { confirmReverts } from "../mounts/home_questions.ts";
 import { knownFolders } from "../mounts/known_folders.ts";
 import { planMounts } from "../mounts/mod.ts";
 import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
-import type { Planned } from "../planned.ts";
-import { NotePrinter } from "../notes.ts";
-import { textOf } from "../question.ts";
+import type { Planned } from "../plan/planned.ts";
+import { NotePrinter } from "../deployment/notes.ts";
+import { textOf } from "../deployment/question.ts";
 
 export async function deploymentOf(
   project: ComposeApplication,
@@ -114,7 +114,9 @@ async function planDocker(deployment: Deployment, joint?: JointMove): Promise<Mo
   const { options: { fromDocker }, io } = deployment;
   if (joint) return await planMove(deployment, joint);
   const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
-  if (engine !== undefined) await (await import("../docker/notice.ts")).noticeDockerData(deployment, engine);
+  if (engine !== undefined) {
+    await (await import("../../migration/coexistence/notice.ts")).noticeDockerData(deployment, engine);
+  }
   return undefined;
 }
 

@@ -1,0 +1,23 @@
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CommandError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+
+/** Time after which the user learns what the command waits for, milliseconds. */
+const QUIET_MS = 2_000;
+
+/** Waits until mirrored data and the images are on a second node. Throws {@linkcode CommandError} if they cannot get there now. */
+export async function awaitCopies(
+  { project: { application: { name } }, api, io }: Deployment,
+): Promise<void> {
+  using interrupt = untilInterrupted(io);
+  const action = `"${name}" is deployed and keeps running, but cannot fail over yet`;
+  const timer = setTimeout(
+    () => void io.err("waiting until the volumes and images have a second copy\n"),
+    QUIET_MS,
+  );
+  const { problems } = await api.client(AppService).awaitCopies({ application: name }, interrupt.callOptions)
+    .catch(api.failure(action, interrupt)).finally(() => clearTimeout(timer));
+  if (problems.length > 0) throw new CommandError(`${action}: ${printable(problems.join("; "), Infinity)}`);
+}

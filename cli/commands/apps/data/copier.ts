@@ -1,0 +1,164 @@
+import { packFiles, privateView } from "../../../../agent/node/root_access.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
+import { allDone } from "../../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { apiError } from "../../../client/mod.ts";
+import { openPath } from "../../../compose/project_path.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
+import { importVolume } from "../../volumes/volume.ts";
+import { hasTag } from "../../../../runtime/lib/error_tags.ts";
+import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
+import { isRootOnNode } from "../deployment/root.ts";
+import { copiesOf, protectionOf } from "../deployment/protection.ts";
+import type { Room } from "./room.ts";
+
+/** The way of a folder into its volume. */
+export interface Transfer extends CopiedFolder {
+  /** Name of the node that gets the volume. */
+  readonly to: string;
+  /** Whether this machine's agent copies it while it is in use. Otherwise it is sent as an archive after the stop. */
+  readonly isDirect: boolean;
+  /** See `PrecopyRequest`. */
+  readonly settings: { copies: number; minCopies: number; snapshots: boolean };
+}
+
+/** Chooses the node of each volume. `volumeNodes` has those that the agent plans, by volume name and by slot id. */
+export async function planTransfers(
+  folders: readonly CopiedFolder[],
+  deployment: Deployment & { volumeNodes: Readonly<Record<string, string>> },
+): Promise<Transfer[]> {
+  if (folders.length === 0) return [];
+  const { project: { application }, volumeNodes, known: { node: nodeName } } = deployment;
+  const wanted = await protectionOf(application, deployment);
+  return folders.map((folder) => {
+    const { volume, slot } = folder;
+    const volumesOf = (each: Service) => [
+      ...requestedVolumes(each.template!),
+      ...each.name === slot?.service.name ? [volume] : [],
+    ];
+    const { members } = groupWith([volume], application.services, volumesOf);
+    const templates = members.map(({ template }) => template!);
+    const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
+    const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
+    const settings = {
+      // One would override the setting of the volumes that it is used with.
+      copies: copies > 1 ? copies : 0,
+      minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
+      snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
+    };
+    return { ...folder, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
+  });
+}
+
+/** Throws {@linkcode CommandError} if a node, or those of the mirrors, cannot take these volumes. */
+export async function requireRoom(
+  transfers: readonly Transfer[],
+  { room, interrupt, api, action }: Deployment & { room: Room; interrupt: Interrupt },
+): Promise<void> {
+  for (const [node, all] of Map.groupBy(transfers, ({ to }) => to)) {
+    const volumes = all.map(({ sizeBytes, isDirect, settings: { copies } }) => ({
+      sizeBytes,
+      copies,
+      isDirect,
+    }));
+    await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
+      const { message } = apiError(action, api, error);
+      const largest = largestFirst(all).find(({ label, path }) => label === path);
+      const advice = largest && hasTag(error, "volume-disk-full")
+        ? `; free some space, or leave out ${
+          printable(largest.path)
+        } or one of its subdirectories with --exclude-folder`
+        : "";
+      throw interrupt.error(action, () => new CommandError(message + advice));
+    });
+  }
+}
+
+/** Fills new volumes while their sources are in use, so that only the last changes are copied after the stop. Its methods throw {@linkcode CommandError}. */
+export class Copier implements Disposable {
+  readonly #transfers: Transfer[] = [];
+  readonly #deployment: Deployment & { interrupt: Interrupt };
+  /** The views of the sources, and the calls that note their changes. */
+  readonly #held = new DisposableStack();
+
+  constructor(deployment: Deployment & { interrupt: Interrupt }) {
+    this.#deployment = deployment;
+  }
+
+  /** Creates the volumes of this node, and makes the first pass. */
+  async begin(transfers: readonly Transfer[]): Promise<void> {
+    for (const each of transfers) this.#transfers.push({ ...each, path: await this.#viewOf(each) });
+    for (const each of this.#direct) await this.#precopy(each);
+  }
+
+  /** Copies what has changed since. Whatever is written on the node from now on prolongs the downtime. */
+  async catchUp(): Promise<void> {
+    // Few changes gather while the smaller ones are visited.
+    for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
+  }
+
+  /** Completes the volumes, once nothing writes to their sources. */
+  async finish(): Promise<void> {
+    const { api, interrupt, io } = this.#deployment;
+    await io.err(formatLines(this.#direct.map(({ label }) => `copying the last changes in ${label}`)));
+    await allDone(this.#direct.map(({ volume }) => this.#pass({ volume, isLast: true })));
+    for (const { label, path, volume, to } of this.#transfers.filter(({ isDirect }) => !isDirect)) {
+      await io.err(formatLines([`copying all of ${label}`]));
+      using source = openPath({ realPath: path });
+      const archive = packFiles(source.descriptor ?? path, interrupt.signal);
+      await importVolume({ name: volume, node: to, archive }, {
+        api,
+        interrupt,
+      });
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#held.dispose();
+  }
+
+  get #direct(): Transfer[] {
+    return this.#transfers.filter(({ isDirect }) => isDirect);
+  }
+
+  async #precopy({ label, path, volume, sizeBytes, settings }: Transfer): Promise<void> {
+    const { interrupt, api, action, io } = this.#deployment;
+    await io.err(formatLines([`copying ${label} (${formatBytes(sizeBytes)})`]));
+    const ending = this.#held.adopt(new AbortController(), (each) => each.abort());
+    const stream = api.client(NodeFolderService).precopy(
+      { path, volume, sizeBytes: BigInt(sizeBytes), ...settings },
+      { signal: AbortSignal.any([ending.signal, interrupt.signal]), timeoutMs: 0 },
+    )[Symbol.asyncIterator]();
+    await stream.next().catch(api.failure(action, interrupt));
+    stream.next().catch(() => {}); // the next call reports a stream that has broken
+  }
+
+  async #pass(request: { volume: string; isLast: boolean }): Promise<void> {
+    const { interrupt, api, action } = this.#deployment;
+    await api.client(NodeFolderService).catchUp(request, interrupt.callOptions).catch(
+      api.failure(action, interrupt),
+    );
+  }
+
+  /** Returns a path at which the files have the owners that their containers see. */
+  async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
+    if (idMaps === undefined) return path;
+    using source = openPath({ realPath: path });
+    const view = await privateView(source, { idMaps, isReadOnly: true }).catch((error) => {
+      throw new CommandError(
+        `${this.#deployment.action}: ${reasonOf(error)}; ` +
+          `pack ${label} with tar in a container, and give it to "hypercore volume import"`,
+      );
+    });
+    return this.#held.use(view).path;
+  }
+}
+
+function largestFirst(transfers: readonly Transfer[]): Transfer[] {
+  return transfers.toSorted((a, b) => b.sizeBytes - a.sizeBytes);
+}

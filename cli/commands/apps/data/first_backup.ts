@@ -1,0 +1,52 @@
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError } from "../../../client/mod.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import type { Planned } from "../plan/planned.ts";
+import { hasOnlyBackups, protectionOf } from "../deployment/protection.ts";
+
+const ONLY_OFFSITE =
+  "this data has no backup yet, because a single machine has only offsite backups; the next scheduled offsite backup will include it, " +
+  'and "hypercore backup offsite backup" starts one now';
+
+/**
+ * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure
+ * does not end before its data is protected either. Throws {@linkcode CommandError}.
+ */
+export async function takeFirstBackup(
+  volumes: readonly string[],
+  { project: { application: { name: application } }, notes, api }: Deployment,
+): Promise<void> {
+  const client = api.client(AppService);
+  try {
+    const { moments, unreachable, isOnlyOffsite } = await client.listBackups({ application });
+    if (isOnlyOffsite) return await notes.print([{ kind: "warning", text: ONLY_OFFSITE }]);
+    const exists = moments.some((moment) =>
+      !moment.isLost && volumes.every((name) => moment.volumes.includes(name))
+    );
+    // A deployment must be possible while the node with the backups is down.
+    if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
+  } catch (error) {
+    const { message } = apiError(`Cannot back up "${application}"`, api, error);
+    throw new CommandError(`"${application}" is deployed, but its data has no backup yet. ${message}`);
+  }
+}
+
+/** Returns the volumes with data from this machine that nothing but backups protects. */
+export async function volumesToBackUp(planned: Planned): Promise<string[]> {
+  const { project: { application }, known, cover, move } = planned;
+  const covered = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
+    application.services.filter(({ name }) =>
+      planned.services.length === 0 || planned.services.includes(name)
+    )
+      .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template!).includes(volume))
+      .map((service) => ({ service, volume }))
+  );
+  const all = [...covered, ...move?.copies ?? []];
+  if (all.length === 0) return [];
+  const wanted = await protectionOf(application, planned);
+  return [
+    ...new Set(all.filter(({ service }) => hasOnlyBackups(service, wanted)).map(({ volume }) => volume)),
+  ];
+}

@@ -1,0 +1,105 @@
+import { createHash } from "node:crypto";
+import type { Io } from "../../../io.ts";
+import { printable } from "../../../output/mod.ts";
+import { isWarning, MAX_ACTIONS, mergeNotes, type Note } from "../../../output/notes.ts";
+
+export interface NotePrinterOptions {
+  io: Pick<Io, "err" | "readTextFile" | "writePrivateFile">;
+  /** Whether every note is printed, each on its own line. */
+  isVerbose?: boolean;
+  /** File with the notes that the user has seen in earlier deployments. Without one, all notes are new. */
+  memoryFile?: string;
+  /** See `Note.isForClusters`. */
+  isOnlyNode?: boolean;
+}
+
+/** Prints the notes of one command to standard error, as their kinds demand, and counts those that it leaves for `--verbose`. */
+export class NotePrinter {
+  readonly #options: NotePrinterOptions;
+  /** JSON array with the digests of the notes that the last successful deployment has printed or counted. */
+  readonly #before: string;
+  readonly #all: Note[] = [];
+  /** Actions that the limit has left out. They stay new, so a later deployment prints them. */
+  readonly #deferred = new Set<Note>();
+  #printedActions = 0;
+  readonly #endings: (() => Promise<void>)[] = [];
+  /** Numbers of the notes that were left out since the last summary. */
+  #omitted = { answered: 0, actions: 0, details: 0 };
+
+  constructor(options: NotePrinterOptions) {
+    this.#options = options;
+    try {
+      this.#before = options.memoryFile === undefined ? "[]" : options.io.readTextFile(options.memoryFile);
+    } catch {
+      this.#before = "[]"; // all notes are new then
+    }
+  }
+
+  /** Every note that was given to {@linkcode print}. */
+  get all(): readonly Note[] {
+    return this.#all;
+  }
+
+  async print(given: readonly Note[]): Promise<void> {
+    const notes = given.filter(({ isForClusters }) => !(isForClusters && this.#options.isOnlyNode));
+    this.#all.push(...notes);
+    const shown = this.#options.isVerbose ? notes : this.#select(notes);
+    const lines = shown.map(({ kind, text }) => `${isWarning(kind) ? "warning" : "note"}: ${text}\n`);
+    if (lines.length > 0) await this.#options.io.err(lines.join(""));
+  }
+
+  /** Defers output until after the summary, so that no note follows the command's result. */
+  endWith(print: () => Promise<void>): void {
+    this.#endings.push(print);
+  }
+
+  /** Prints one line about the warnings and new notes that were left out since the last call, if there are any. */
+  async summarize(): Promise<void> {
+    const { answered, actions, details } = this.#omitted;
+    this.#omitted = { answered: 0, actions: 0, details: 0 };
+    const count = (number: number) => number === 1 ? "1 note that needs" : `${number} notes that need`;
+    const parts = [
+      answered > 0 && `${answered === 1 ? "1 warning" : `${answered} warnings`} that you have seen before`,
+      actions > 0 && `${count(actions)} attention`,
+      details > 0 && `${count(details)} no action`,
+    ].filter(Boolean);
+    if (parts.length > 0) await this.#options.io.err(`--verbose also shows ${parts.join(", and ")}\n`);
+    for (const print of this.#endings.splice(0)) await print();
+  }
+
+  /** Stores which notes the user has seen. If that fails, says so. */
+  async remember(): Promise<void> {
+    const { io, memoryFile } = this.#options;
+    const text = JSON.stringify([
+      ...new Set(this.#all.filter((note) => !this.#deferred.has(note)).map(digestOf)),
+    ]);
+    if (memoryFile === undefined || text === this.#before) return;
+    try {
+      await io.writePrivateFile(memoryFile, text);
+    } catch (error) {
+      const reason = printable((error as Error).message);
+      await io.err(`warning: cannot save these notes, so the next deploy repeats them: ${reason}\n`);
+    }
+  }
+
+  /** Returns the lines to print without `--verbose`, the warnings last, and counts the other notes. */
+  #select(notes: readonly Note[]): Note[] {
+    const due = notes.filter((note) => note.kind === "problem" || !this.#before.includes(digestOf(note)));
+    this.#omitted.answered +=
+      mergeNotes(notes.filter((note) => note.kind === "warning" && !due.includes(note))).length;
+    const merged = mergeNotes(due.filter(({ kind }) => kind !== "detail"));
+    const actions = merged.filter(({ kind }) => kind === "action");
+    const deferred = actions.splice(MAX_ACTIONS - this.#printedActions).flatMap(({ notes }) => notes);
+    this.#printedActions += actions.length;
+    for (const note of deferred) this.#deferred.add(note);
+    this.#omitted.actions += deferred.length;
+    this.#omitted.details += due.filter(({ kind }) => kind === "detail").length;
+    return [...actions, ...merged.filter(({ kind }) => isWarning(kind))];
+  }
+}
+
+function digestOf({ text }: Note): string {
+  // An edit further up in the file changes the line, but not the note. Nor does the age of a backup.
+  return createHash("sha256").update(text.replace(/:\d+:\d+/, "").replace(/(?<=loses at most )\w+/, ""))
+    .digest("hex");
+}

@@ -1,0 +1,188 @@
+import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { readMountTable } from "../../../../runtime/volumes/mount_table.ts";
+import { type Api, apiError, CALL_TIMEOUT_MS } from "../../../client/mod.ts";
+import type { ImageBuild } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { isOwnVariable } from "../../../options/settings.ts";
+import { printable } from "../../../output/mod.ts";
+import { pushImage } from "../../images/send_images.ts";
+import { buildahArguments } from "./buildah_arguments.ts";
+import { BuildInputs, type StagedBuild } from "../consent/build_inputs.ts";
+import type { DeployFields } from "../deployment/deployment.ts";
+import type { NotePrinter } from "../deployment/notes.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+
+/** Parameters for preparing an application's rollout. */
+export interface Preparation extends DeployFields {
+  api: Api;
+  interrupt: Interrupt;
+  action: string;
+  application: Application;
+  /** Names of the services that are deployed; none for all. */
+  services?: string[];
+  copies?: number;
+  /** See `DeployRequest`. */
+  pendingPaths?: string[];
+  notes: NotePrinter;
+  io: Io;
+}
+
+/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. See `DeployRequest.only_converts`. */
+export async function validate(
+  preparation: Preparation,
+  { onlyConverts = false } = {},
+): Promise<Record<string, string>> {
+  const { api, action, application, services, pullPolicy, keepsBuilds, copies, takeOver, interrupt } =
+    preparation;
+  const call = { signal: interrupt.signal, timeoutMs: onlyConverts ? 0 : CALL_TIMEOUT_MS };
+  let volumeNodes = {};
+  try {
+    for await (
+      const { event } of api.client(AppService).deploy(
+        {
+          application,
+          services,
+          pullPolicy,
+          keepsBuilds,
+          copies,
+          takeOver,
+          onlyConverts,
+          pendingPaths: preparation.pendingPaths,
+          dryRun: !onlyConverts,
+        },
+        call,
+      )
+    ) {
+      if (event.case === "plan") volumeNodes = event.value.volumeNodes;
+    }
+  } catch (error) {
+    throw interrupt.error(action, () => apiError(action, api, error));
+  }
+  return volumeNodes;
+}
+
+/** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
+export async function build(
+  builds: readonly ImageBuild[],
+  { api, action, application, interrupt, notes, options, io }:
+    & Pick<
+      Preparation,
+      "api" | "action" | "application" | "interrupt" | "notes" | "io"
+    >
+    & { options: ClientOptions },
+): Promise<void> {
+  const { signal } = interrupt;
+  try {
+    const builder = await findBuilder(signal);
+    await using inputs = await BuildInputs.open(builds, { options, api, io });
+    for (const each of builds) {
+      await buildImage(await inputs.stage(each, { ...builder, signal }), { builder, notes, io, signal });
+      const [image] = await pushImage(each.image, { api, interrupt, io });
+      for (const { template } of application.services) {
+        if (template!.imageRef === each.image) template!.imageDigest = image.digest;
+      }
+    }
+  } catch (error) {
+    if (error instanceof CommandError || !signal.aborted) throw error;
+    throw interrupt.error(action, () => new CommandError(action));
+  }
+}
+
+/** Programs that build images from a Dockerfile, in order of preference. */
+const BUILDERS = ["docker", "podman", "buildah"];
+
+/** A program that builds images. */
+interface Builder {
+  program: string;
+  /** Whether buildah does the work: also for podman, and for a `docker` that stands for podman. */
+  isBuildah: boolean;
+}
+
+/**
+ * Returns the first builder that is usable on this machine. If there is none, throws CommandError with a reason for each builder.
+ */
+async function findBuilder(signal: AbortSignal): Promise<Builder> {
+  const reasons: string[] = [];
+  for (const program of BUILDERS) {
+    try {
+      // `docker version` fails if the daemon does not run.
+      const command = new Deno.Command(program, { args: ["version"], stdin: "null", signal });
+      const { success, stdout, stderr } = await command.output();
+      const isBuildah = program !== "docker" || /Podman Engine/.test(new TextDecoder().decode(stdout));
+      if (success) return { program, isBuildah };
+      const last = new TextDecoder().decode(stderr).trim().split("\n").at(-1)!;
+      reasons.push(`${program}: ${printable(last)}`);
+    } catch (error) {
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
+      reasons.push(`${program}: not installed`);
+    }
+  }
+  throw new CommandError(
+    `Cannot build images: docker, podman or buildah is needed here (${reasons.join("; ")})`,
+  );
+}
+
+/** Builds an image. Prints the builder's output to standard error. Throws CommandError if the build fails. */
+export async function buildImage(
+  build: StagedBuild,
+  { builder, notes, io, signal }: {
+    builder: Builder;
+    notes: NotePrinter;
+    io: Pick<Io, "err" | "environment" | "isQuiet">;
+    signal: AbortSignal;
+  },
+): Promise<void> {
+  const { image, dockerfile } = build;
+  const { args, notes: differences } = builder.isBuildah
+    ? buildahArguments(build)
+    : { args: build.arguments, notes: [] };
+  await notes.print(differences);
+  const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
+  const [program, ...words] = [
+    ...build.wrapper ?? (builder.isBuildah ? bindableView() : []),
+    builder.program,
+    "build",
+    ...io.isQuiet ? ["--quiet"] : [],
+    ...args,
+  ];
+  const child = new Deno.Command(program, {
+    args: words,
+    clearEnv: true,
+    // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
+    // all replicas. Without Docker's format, they ignore HEALTHCHECK and SHELL.
+    env: { ...Object.fromEntries(inherited), BUILDAH_LAYERS: "true", BUILDAH_FORMAT: "docker" },
+    stdin: dockerfile === undefined ? "null" : "piped",
+    stdout: "piped",
+    stderr: "piped",
+    signal,
+  }).spawn();
+  const print = async (stream: ReadableStream<Uint8Array>) => {
+    for await (const text of stream) await io.err(text);
+  };
+  const write = async (text: string) => {
+    const writer = child.stdin.getWriter();
+    // Ignore write errors: a builder that exits early prints the reason itself.
+    await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(() => {});
+  };
+  await Promise.all([
+    io.isQuiet ? child.stdout.pipeTo(new WritableStream()) : print(child.stdout),
+    print(child.stderr),
+    dockerfile === undefined ? undefined : write(dockerfile),
+  ]);
+  const { code } = await child.status;
+  if (code !== 0) {
+    throw new CommandError(`Cannot build "${image}": ${builder.program} exited with code ${code}`);
+  }
+}
+
+/**
+ * Returns the start of a command line that can bind covered folders, as buildah does with its contexts. They are unbindable where Docker is
+ * installed, and a mount namespace with private mounts lifts that for the command alone.
+ */
+function bindableView(): string[] {
+  const isNeeded = Deno.build.os === "linux" && Deno.uid() === 0 &&
+    readMountTable().some(({ isUnbindable }) => isUnbindable);
+  return isNeeded ? ["unshare", "--mount", "--propagation=private", "--"] : [];
+}

@@ -1,0 +1,40 @@
+import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ComposeApplication } from "../../../compose/types.ts";
+import { UsageError } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import { printable } from "../../../output/mod.ts";
+import { serviceNameOf } from "../../../parse/values.ts";
+import { requireFilesHere } from "../../away_folder.ts";
+import { composeInput } from "../../project.ts";
+import type { DeployOptions } from "../deployment/deployment.ts";
+import { readWithUserHome } from "../consent/user_home.ts";
+
+/** Reads the Compose files that the options select. */
+export async function readProject(
+  options: DeployOptions & { services: readonly string[] },
+  io: Io,
+): Promise<ComposeApplication> {
+  const input = composeInput(options, io);
+  await requireFilesHere(input, { options, io });
+  const services = options.activeServices ?? options.services;
+  return await readWithUserHome({ ...input, services }, { options, io });
+}
+
+/** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */
+export function selectServices({ name, services }: Application, given: readonly string[]): Service[] {
+  return given.length === 0 ? services : given.map((text) => {
+    const found = services.find(({ name }) => name === serviceNameOf(text));
+    if (found !== undefined) return found;
+    const known = services.map(({ name }) => name).join(", ");
+    throw new UsageError(`"${name}" has no service "${printable(text)}", only ${known}`);
+  });
+}
+
+/** Returns the images to build for these services; all without names. */
+export function buildsOf(
+  names: readonly string[],
+  project: ComposeApplication,
+): ComposeApplication["builds"] {
+  const templates = selectServices(project.application, names).map(({ template }) => template!);
+  return project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image));
+}

@@ -1,0 +1,246 @@
+/** Keeps a project, or a service that is added to it, from starting empty while Docker has its data. */
+
+import { dirname } from "node:path";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { nestedAnonymousTargets } from "../../../../agent/spec/home/mount_sources.ts";
+import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { shellWord } from "../../../../runtime/lib/text.ts";
+import { findApplication } from "../../../client/names.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import { incompleteCopies, isIncomplete } from "../../apps/mounts/copy_record.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import { dataRoot, type DockerEngine, isEngineStopped } from "../docker/engine.ts";
+import { volumeCopies } from "../../apps/docker/choices.ts";
+import { mountedVolumes, presentVolumes } from "../../apps/docker/present.ts";
+import {
+  type DockerProject,
+  projectsIn,
+  projectsNamed,
+  projectsOf,
+  writtenPaths,
+} from "../docker/project.ts";
+
+/** Data of a project that is in Docker. */
+interface Finding {
+  /** A sentence without its full stop. */
+  text: string;
+  /** How to take it along. */
+  command: string;
+  /** What that command does with the data; "takes it along" by default. */
+  effect?: string;
+  /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
+  startedAtMs?: number;
+  /** Docker's volumes: the name that each would have in the cluster, and the directory with its files. */
+  copies: { volume: string; path: string }[];
+}
+
+/**
+ * Asks before an application starts without the data that Docker has of it. `--yes` is no answer to that. Throws {@linkcode CommandError}
+ * for a refusal, and {@linkcode UsageError} if it cannot ask.
+ */
+export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
+  const { project: { application }, options, isDryRun, action, api, io } = deployment;
+  const state = await findApplication(api, application.name);
+  // A client that dies during the rollout cannot undo its move.
+  const isFailedMove = state?.status === "failed" &&
+    deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
+  const isDeployed = state !== undefined && !isFailedMove;
+  // A migration leaves the volumes of inactive profiles in Docker.
+  const added = mountedVolumes(application).names.filter((name) =>
+    name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
+  );
+  if (isDeployed && added.length === 0) return;
+  // The agent refuses it then.
+  if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
+  const found = await askEngine(deployment, engine).catch((error) => {
+    if (!(error instanceof CommandError)) throw error;
+    if (isEngineStopped(error) || /permission denied/i.test(error.message)) {
+      return searchDisk(deployment, error.message);
+    }
+    return {
+      text: `Docker cannot tell whether it has data of this project (${error.message})`,
+      command: 'once Docker works, "hypercore up --from-docker"',
+      copies: [],
+    };
+  });
+  if (found === undefined) return;
+  // A new volume that replaces a migrated one, as for an upgrade of a database, has another key than the volume in Docker.
+  const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
+    added.includes(volume) && dirname(path).endsWith(volume.slice(application.name.length));
+  const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;
+  const finding = await withNewerBackups({ ...found, copies }, deployment) ??
+    await (isDeployed ? leftInDocker(copies, deployment) : comparedWithCluster(found, deployment));
+  if (finding === undefined) return;
+  if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
+  const text = printable(finding.text, Infinity);
+  const { effect = "migrates that data" } = finding;
+  const ways = `${finding.command} ${effect}, and --no-from-docker starts without that data`;
+  if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
+  if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
+  await io.err(`${text}; ${finding.command} ${effect}.\n`);
+  if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
+}
+
+/** Returns the paths that Compose may have recorded as the project's folder. It does not resolve symbolic links. */
+export function projectFolders(
+  { project: { folder }, io }: Pick<Deployment, "io"> & { project: { folder: string } },
+): string[] {
+  const shell = io.env("PWD");
+  return shell !== undefined && io.cwd() === folder ? [folder, shell] : [folder];
+}
+
+async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<Finding | undefined> {
+  const { project: { application }, options } = deployment;
+  const docker = await engine.state();
+  const projects = projectsOf(docker);
+  const folders = projectFolders(deployment);
+  const named = projectsNamed(application.name, { projects, folders });
+  // Who gives another name wants a second instance.
+  const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
+  const renewed = renewedSinceMigration(deployment);
+  const copiesOf = (project: DockerProject) =>
+    volumeCopies({ application, project, docker }).filter(({ volume }) => !renewed.includes(volume));
+  const dataOf = (project: DockerProject) => [
+    ...copiesOf(project).map(({ volume, source: { Name } }) =>
+      volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
+    ),
+    // A copy of such files could be damaged. writers.ts guards real paths.
+    ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
+      .filter((path) => !belongsToNode(path)).map((path) => `${path}, which Docker can still write to`),
+  ];
+  const project = [...named, ...others].find((each) => dataOf(each).length > 0);
+  return project && {
+    text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
+    command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
+    copies: copiesOf(project).map(({ volume, source }) => ({
+      volume,
+      path: source.Mountpoint,
+    })),
+    startedAtMs: Math.max(0, ...project.containers.map(({ State }) => Date.parse(State.StartedAt))),
+  };
+}
+
+/** Returns the names of the anonymous volumes that `down` renews, if the project was migrated. Docker's content of these is obsolete. */
+function renewedSinceMigration({ project: { application }, known: { folders } }: Deployment): string[] {
+  const isMigrated = folders?.dockerMigration !== undefined ||
+    folders?.origins.some(({ kind, isIncomplete }) => kind === "docker" && !isIncomplete);
+  if (!isMigrated) return [];
+  return application.services.flatMap((service) =>
+    nestedAnonymousTargets(service, application.name)
+      .map((target) => serviceVolumeName({ application: application.name, service: service.name }, target))
+  );
+}
+
+/** Looks for the project's named volumes on the disk, because the engine does not answer. */
+async function searchDisk(
+  { project: { application }, io }: Deployment,
+  reason: string,
+): Promise<Finding | undefined> {
+  const prefix = `${application.name}_`;
+  const keys = application.services.flatMap(({ template }) => template!.mounts)
+    .filter(({ type, source }) => type === "volume" && source.startsWith(prefix))
+    .map(({ source }) => source.slice(prefix.length - 1));
+  if (keys.length === 0) return undefined;
+  try {
+    const entries = await Array.fromAsync(Deno.readDir(`${dataRoot(io)}/volumes`));
+    const found = entries.map(({ name }) => name).filter((name) =>
+      keys.some((key) =>
+        name.endsWith(key) && normalizedName(name.slice(0, -key.length)) === application.name
+      )
+    );
+    return found.length === 0 ? undefined : {
+      text: `Docker does not respond, but has data of this project, in ${
+        found.sort().map((name) => `the volume ${name}`).join(" and ")
+      }`,
+      copies: keys.flatMap((key) =>
+        found.filter((name) => name.endsWith(key)).slice(0, 1).map((name) => ({
+          volume: application.name + key,
+          path: `${dataRoot(io)}/volumes/${name}/_data`,
+        }))
+      ),
+      command: 'once Docker runs, "hypercore up --from-docker"',
+    };
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return undefined;
+    await io.err(
+      formatLines([`warning: Docker may have data of this project, which only root can find out: ${reason}`]),
+    );
+  }
+}
+
+/**
+ * Returns a finding that advises a restore, if the volumes that the cluster lacks were deleted, as by `down -v`, and have backups that
+ * are newer than Docker's data. Returns undefined otherwise.
+ */
+async function withNewerBackups(found: Finding, { project, api }: Deployment): Promise<Finding | undefined> {
+  const { copies, startedAtMs = 0 } = found;
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure("Cannot list the volumes"));
+  const missing = copies.map(({ volume }) => volume).filter((copy) =>
+    !volumes.some(({ name, node }) => name === copy && node !== "")
+  );
+  const hasNewerBackup = (copy: string) =>
+    volumes.some(({ name, backups }) => name === copy && backups.some(({ atMs }) => atMs > startedAtMs));
+  if (missing.length === 0 || !missing.every(hasNewerBackup)) return undefined;
+  return {
+    ...found,
+    text: `the data of ${
+      missing.join(", ")
+    } was deleted. Docker has only an old copy of that data, and a backup has a newer copy`,
+    command: `"hypercore backup restore ${project.application.name}"`,
+    effect: "restores the backup",
+  };
+}
+
+/** Returns a finding unless the cluster has all volumes of the project, and they are newer than Docker's last start of it. */
+async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
+  const { project: { application }, api } = deployment;
+  const { command, copies, startedAtMs = 0 } = found;
+  const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
+  const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
+  const volumes = present.filter(({ name }) => !external.includes(name) && !isIncomplete(name, deployment));
+  if (volumes.length === 0) return found;
+  const isNewer = volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs);
+  const missing = copies.filter(({ volume }) => !present.some(({ name }) => name === volume));
+  if (isNewer && missing.length === 0) return undefined;
+  return {
+    ...found,
+    text: isNewer
+      ? `${found.text}, and the cluster does not have ${missing.map(({ volume }) => volume).join(", ")}`
+      : "Docker has started this project again, and its data may be newer than the cluster's volumes",
+    command: `after "hypercore volume remove" for ${
+      volumes.map(({ name }) => name).join(", ")
+    }, which deletes the cluster's data, ${command}${
+      isNewer ? ` or, without deleting anything, ${importCommand(missing)}` : ""
+    }`,
+  };
+}
+
+/** Returns a finding for those of Docker's volumes that the cluster would create empty for a deployed application. */
+async function leftInDocker(
+  copies: Finding["copies"],
+  { project, api }: Deployment,
+): Promise<Finding | undefined> {
+  if (copies.length === 0) return undefined;
+  const present = await presentVolumes(project.application, api).catch(
+    api.failure("Cannot list the volumes"),
+  );
+  const missing = copies.filter(({ volume }) => !present.some(({ name }) => name === volume));
+  if (missing.length === 0) return undefined;
+  const names = missing.map(({ volume }) => volume).join(", ");
+  return {
+    text: `Docker has data for ${names}, which would start empty in the cluster`,
+    command: importCommand(missing),
+    copies: missing,
+  };
+}
+
+function importCommand(copies: Finding["copies"]): string {
+  const commands = copies.map(({ volume, path }) =>
+    `tar --numeric-owner -C ${shellWord(path)} -c . | hypercore volume import ${volume}`
+  );
+  return `"${commands.join("; ")}"`;
+}

@@ -1,0 +1,28 @@
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { ForeignPath } from "../../apps/mounts/folders_to_cover.ts";
+import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
+import { labelOf, nameOf } from "../docker/project.ts";
+import type { JointMove } from "../../apps/docker/survey.ts";
+
+/** Returns the folders of Docker's other projects, and what they and its running containers mount. Throws `CommandError` if Docker fails. */
+export async function pathsInDocker(deployment: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
+  const { project } = deployment;
+  return (joint?.docker.containers ?? await allContainers(deployment)).flatMap((container) => {
+    const name = labelOf(container, "oneoff") ? labelOf(container, "project") : undefined;
+    if (name ? normalizedName(name) === project.application.name : !container.State.Running) return [];
+    const owner = name ? `Docker's project ${name}` : `Docker's container ${nameOf(container)}`;
+    const isMovingIn = joint?.later.some((each) => each.name === name);
+    const mounted = container.Mounts.filter(({ Type }) => Type === "bind")
+      .map(({ Source }) => ({ path: realPath(Source), owner, isMovingIn }));
+    const folder = name && labelOf(container, "project.working_dir");
+    return folder ? [...mounted, { path: realPath(folder), owner }] : mounted;
+  });
+}
+
+async function allContainers({ action, io }: Deployment): Promise<DockerContainer[]> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return [];
+  return await engine.containers().catch(ignoreStopped(action)) ?? await storedContainers(io);
+}

@@ -1,0 +1,141 @@
+/** Keeps Docker and an application from opening the same database, in a real path or a covered folder. */
+
+import { existsSync } from "node:fs";
+import { basename } from "node:path";
+import { commonFolder, dataPaths } from "../../../../agent/spec/folders.ts";
+import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { enteredFolder } from "../../../compose/covered_folders.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import { barrierOf, isBlocked, raiseBarriers } from "../docker/barrier.ts";
+import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
+import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
+
+/** What root deploys or runs at home. */
+type Start = Pick<Deployment, "project" | "options" | "action" | "io">;
+
+/** A path of this machine, and the image of a service that writes it. */
+interface WrittenPath {
+  path: string;
+  image: string;
+}
+
+/**
+ * Returns the paths that need {@linkcode barDocker}; none if Docker does not run. The services must still have
+ * their bind mounts. Throws {@linkcode CommandError} if a container of Docker writes one of their paths, or may when Docker starts.
+ */
+export async function planBarrier(start: Start & Pick<Deployment, "known">): Promise<readonly WrittenPath[]> {
+  const written = [...start.project.application.services.flatMap(writtenBy), ...movedVolumes(start)];
+  return await checkContainers(written, start) === undefined ? [] : written;
+}
+
+/** Keeps Docker from starting the project, and completes a barrier that has gaps. Throws like {@linkcode planBarrier}, since a question may have taken long. */
+export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
+  const containers = await checkContainers(written, start);
+  if (containers === undefined) return;
+  const live = written.map(({ path }) => path);
+  // Another project of the same folder stays free, unless it writes the same files.
+  const own = containers.filter((each) =>
+    isStartedIn(each, start.project) && !each.State.Running &&
+    (isOfApplication(each, start.project.application.name) ||
+      writtenPaths([each]).some((path) => reachesLiveFiles(path, live)))
+  );
+  const barrier = await barrierOf(start, { own, all: containers });
+  await raiseBarriers([barrier], start.io);
+}
+
+/** Throws like {@linkcode planBarrier}, for these services. */
+export async function refuseDockerWriters(services: readonly Service[], start: Start): Promise<void> {
+  await checkContainers(services.flatMap(writtenBy), start);
+}
+
+/** Throws for a second writer. Returns all containers if Docker runs. */
+async function checkContainers(
+  written: readonly WrittenPath[],
+  start: Start,
+): Promise<DockerContainer[] | undefined> {
+  const { project, io } = start;
+  const engine = DockerEngine.find(io);
+  if (engine === undefined || written.length === 0) return undefined;
+  const answer = await askEngine(engine).catch(ignoreStopped(start.action));
+  for (const container of answer ?? await storedContainers(io)) {
+    const mayWrite = !isBlocked(container) && (answer === undefined || escapesBarrier(container, project));
+    const path = mayWrite ? contestedPath(container, { written, project }) : undefined;
+    if (path !== undefined) throw refusal(container, { ...start, path, answers: answer !== undefined });
+  }
+  return answer;
+}
+
+/**
+ * Returns a path that a container must not write beside the application. As in Docker, another program may share a folder outside
+ * the project, such as a media library, or manage the folder around it.
+ */
+function contestedPath(
+  container: DockerContainer,
+  { written, project }: { written: readonly WrittenPath[]; project: Start["project"] },
+): string | undefined {
+  const sources = writtenPaths([container]).filter((each) => !belongsToNode(each)).map(realPath);
+  const isOwn = isOfApplication(container, project.application.name);
+  return written.find(({ path, image }) =>
+    sources.some((source) =>
+      reachesLiveFiles(source, [path]) &&
+      (isOwn || isWithin(source, project.folder) || programOf(container.Config.Image) === programOf(image))
+    )
+  )?.path;
+}
+
+/** Reports whether a container runs, or starts again with Docker although its project is blocked. */
+function escapesBarrier(container: DockerContainer, project: Start["project"]): boolean {
+  return container.State.Running ||
+    (container.HostConfig.RestartPolicy.Name === "always" && !isStartedIn(container, project));
+}
+
+function refusal(
+  container: DockerContainer,
+  { path, answers, project, action }: Start & { path: string; answers: boolean },
+): CommandError {
+  const name = nameOf(container);
+  const way = isStartedIn(container, project)
+    ? 'migrate the project with "hypercore up --from-docker", or run "docker compose stop"'
+    : `run "docker update --restart=no ${name}" and "docker stop ${name}"`;
+  const reason = answers
+    ? `Docker's container ${name} writes ${path}, and a second writer could damage the data; ${way}`
+    : `this machine's Docker does not respond, and its container ${name} can write ${path}; start Docker, or uninstall it`;
+  return new CommandError(printable(`${action}: ${reason}`, Infinity));
+}
+
+/** Reports whether a mount of `source` has files of one of the `live` folders. Opens none of them. */
+function reachesLiveFiles(source: string, live: readonly string[]): boolean {
+  if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
+  return !isSystemPath(source) && commonFolder([source], live) !== undefined;
+}
+
+function writtenBy({ template }: Service): WrittenPath[] {
+  return dataPaths(template!).map((path) => ({ path: realPath(path), image: template!.imageRef }));
+}
+
+/** Returns the folders of the outdated volumes that a move has left in this machine's Docker. */
+function movedVolumes({ known }: Pick<Deployment, "known">): WrittenPath[] {
+  if (!known.isDeployed) return [];
+  return (known.folders?.origins ?? []).filter(({ kind, path }) => kind === "docker" && existsSync(path))
+    .map(({ path }) => ({ path, image: "" }));
+}
+
+/** Returns undefined if the engine is that of another machine. */
+async function askEngine(engine: DockerEngine): Promise<DockerContainer[] | undefined> {
+  if (!(await engine.address()).startsWith("unix://")) return undefined;
+  return await engine.containers();
+}
+
+function isStartedIn(container: DockerContainer, { folder }: Start["project"]): boolean {
+  return realPath(labelOf(container, "project.working_dir") ?? "/") === folder;
+}
+
+/** Returns the name of an image without its registry, owner and version. */
+function programOf(image: string): string {
+  return basename(image).replace(/[:@].*/, "");
+}

@@ -1,0 +1,269 @@
+/**
+ * Keeps a habitual `docker compose up` from starting a second instance of an application, on its live files or on Docker's outdated volumes.
+ * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
+ * names that Compose needs to replace them. network_barrier.ts holds once they are pruned.
+ */
+
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { findApplication } from "../../../client/names.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { Barrier, Journal } from "../../apps/deployment/changes.ts";
+import { isRootOnNode } from "../../apps/deployment/root.ts";
+import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
+import {
+  blockNetwork,
+  type ComposeConfig,
+  composeConfig,
+  LABEL,
+  networksToBlock,
+  unblockNetworks,
+} from "./network_barrier.ts";
+import { isOfApplication, labelOf, nameOf } from "./project.ts";
+import { serviceWithOtherVersion } from "./versions.ts";
+
+/** Docker's error shows this name. */
+const NETWORK = "moved-to-hypercore";
+const SUFFIX = "-moved";
+/** Ends the name of a placeholder until the container that it stands for has stopped. */
+const SPARE_SUFFIX = "-placeholder";
+/** Image of the placeholders. That of a container may be gone: in the containerd image store, each build deletes it. */
+const IMAGE = "hypercore-placeholder";
+
+/** Returns what to block of a project. Of `all` containers, `own` are those that must not start again. */
+export async function barrierOf(
+  deployment: Pick<Deployment, "project" | "options" | "io">,
+  { own, all }: Record<"own" | "all", readonly DockerContainer[]>,
+): Promise<Barrier> {
+  const application = deployment.project.application.name;
+  const containers = own.filter((each) => !isBlocked(each) || isOfApplication(each, application)).map((
+    each,
+  ) => isBlocked(each) ? nameOf(each).replace(new RegExp(`${SUFFIX}$`), "") : nameOf(each));
+  const options = { ...deployment.options, userHome: deployment.project.userHome };
+  // A machine may have only the older docker-compose.
+  const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
+  // Nothing else stops a service that has no container, and only external networks.
+  const unused = Object.entries(config.services)
+    .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
+    .filter((name) => !all.some((each) => nameOf(each) === name));
+  const others = all.filter(({ Id }) => !own.some((each) => each.Id === Id));
+  return { application, containers: [...containers, ...unused], networks: networksToBlock(config, others) };
+}
+
+/** Returns the names that Compose gives by default, and the networks that it has created for the project of these containers. */
+async function defaultConfig(
+  { project: { application }, io }: Pick<Deployment, "project" | "io">,
+  containers: readonly DockerContainer[],
+): Promise<ComposeConfig> {
+  const name = containers.map((each) => labelOf(each, "project")).at(0) ?? application.name;
+  const created = await DockerEngine.find(io)!.networks(`com.docker.compose.project=${name}`);
+  return {
+    name,
+    services: Object.fromEntries(application.services.map(({ name }) => [name, {}])),
+    networks: Object.fromEntries([`${name}_default`, ...created].map((name) => [name, { name }])),
+  };
+}
+
+/** Reports whether Docker has a placeholder or a blocked container of an application. Throws `CommandError`. */
+export async function hasBarrier(application: string, io: Io): Promise<boolean> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return false;
+  return (await engine.labelValues(LABEL)).includes(application) ||
+    (await engine.containers()).some((each) => isOfApplication(each, application) && isBlocked(each));
+}
+
+export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
+  return NetworkSettings?.Networks?.[NETWORK] !== undefined;
+}
+
+/** Blocks projects as far as it can, and reports the rest. Can be repeated. Returns whether all are blocked. */
+export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<boolean> {
+  const warnings: string[] = [];
+  for (const { application, containers, networks } of barriers) {
+    const owner = { application, engine: DockerEngine.find(io)! };
+    const warn = ({ message }: Error) =>
+      warnings.push(
+        `warning: Docker may be able to start ${application} while it also runs in the cluster: ${message}`,
+      );
+    await blockContainers(containers, owner).catch(warn);
+    for (const name of networks) await blockNetwork(name, owner).catch(warn);
+  }
+  if (warnings.length > 0) await io.err(formatLines(warnings));
+  return warnings.length === 0;
+}
+
+/**
+ * Creates the placeholders of a migration that is noted in the journal, while its containers still run. Each `docker create` syncs
+ * Docker's whole file system, so during the downtime it would wait for the writes of all other programs. A placeholder whose name is
+ * still in use gets a temporary name. Throws `CommandError`.
+ */
+export async function prepareBlock(
+  application: string,
+  { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
+): Promise<void> {
+  // An undo must not lift the barrier of an earlier deployment.
+  if (await hasBarrier(application, io)) return;
+  const barrier = journal.changes.covers.find((each) => each.application === application)!;
+  barrier.isRaised = true;
+  await journal.save();
+  const all = await engine.containers();
+  const names = barrier.containers.flatMap((name) => {
+    const container = all.find((each) => nameOf(each) === name);
+    return container === undefined ? [name] : [name + SPARE_SUFFIX, successorName(container, name)];
+  });
+  // After the rollout, raiseBarriers creates the missing ones, and reports what fails.
+  await createPlaceholders(names, { application, engine }).catch(() => {});
+}
+
+/**
+ * Blocks the stopped containers of a migration after {@linkcode prepareBlock}, so that none starts during its rollout. Its networks stay,
+ * because an undo starts the containers in them.
+ */
+export async function blockDuringMove(
+  application: string,
+  { engine, journal }: { engine: DockerEngine; journal: Journal },
+): Promise<void> {
+  const barrier = journal.changes.covers.find((each) => each.application === application)!;
+  // After the rollout, raiseBarriers repeats this, and reports what fails.
+  if (barrier.isRaised) await blockContainers(barrier.containers, { application, engine }).catch(() => {});
+}
+
+/** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
+async function blockContainers(
+  names: readonly string[],
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<void> {
+  if (names.length === 0) return;
+  const all = await engine.containers();
+  const placeholders = placeholdersIn(all, application);
+  const own = names.flatMap((name) =>
+    all.filter((each) => !placeholders.includes(each) && [name, name + SUFFIX].includes(nameOf(each)))
+      .map((container) => ({ name, container }))
+  );
+  for (const { name, container } of own) {
+    if (!isBlocked(container)) await engine.change(["network", "connect", NETWORK, container.Id]);
+    if (nameOf(container) === name) await engine.change(["rename", container.Id, name + SUFFIX]);
+  }
+  const successors = own.map(({ name, container }) => successorName(container, name));
+  const missing = new Set([...names, ...successors]).difference(new Set(placeholders.map(nameOf)));
+  for (const name of names) {
+    const spare = placeholders.find((each) => nameOf(each) === name + SPARE_SUFFIX);
+    if (spare !== undefined && missing.delete(name)) await engine.change(["rename", spare.Id, name]);
+  }
+  await createPlaceholders([...missing], { application, engine });
+}
+
+/** Returns the name under which Compose creates the successor of a container that it knows as `name`. */
+function successorName({ Id }: DockerContainer, name: string): string {
+  return `${Id.slice(0, 12)}_${name}`;
+}
+
+async function createPlaceholders(
+  names: readonly string[],
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<void> {
+  if (names.length === 0) return;
+  if ((await engine.inspect("image", [IMAGE])).length === 0) await engine.createEmptyImage(IMAGE);
+  for (const name of names) {
+    await engine.change([
+      "create",
+      `--name=${name}`,
+      `--label=${LABEL}=${application}`,
+      IMAGE,
+      `/${NETWORK}`,
+    ]);
+  }
+}
+
+/** Lets Compose create the containers of an application's project, and blocks them again. After a failure, undoing the journal does that. */
+export async function withoutBarrier(
+  create: () => Promise<unknown>,
+  { application, engine, journal }: { application: string; engine: DockerEngine; journal: Journal },
+): Promise<void> {
+  const lifted = {
+    application,
+    containers: placeholdersIn(await engine.containers(), application).map(nameOf),
+    networks: await engine.networks(`${LABEL}=${application}`),
+  };
+  await journal.add("liftedBarriers", lifted);
+  await liftBarrier(application, engine);
+  await create();
+  await restoreBarrier(lifted, engine);
+  journal.changes.liftedBarriers.pop();
+  await journal.save();
+}
+
+/** Blocks again what {@linkcode withoutBarrier} has freed, wherever that was interrupted. Throws `CommandError`. */
+export async function restoreBarrier(
+  { application, containers, networks }: Barrier,
+  engine: DockerEngine,
+): Promise<void> {
+  await liftBarrier(application, engine);
+  await blockContainers(containers, { application, engine });
+  for (const name of networks) await blockNetwork(name, { application, engine });
+}
+
+function placeholdersIn(containers: readonly DockerContainer[], application: string): DockerContainer[] {
+  return containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
+}
+
+/**
+ * Lets Docker have the project of an application that no longer exists, unless the cluster has newer data of it than Docker would open.
+ * Once it `hasRun`, Docker must also have its versions, since an older one must not open what they wrote to real paths.
+ * Does nothing unless root calls the agent of this machine, and reports what fails.
+ */
+export async function liftUnneededBarrier(
+  application: string,
+  { options, api, io, hasRun = true }: Pick<Deployment, "options" | "api" | "io"> & { hasRun?: boolean },
+): Promise<void> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined || !isRootOnNode({ options, io })) return;
+  try {
+    if (await findApplication(api, application) !== undefined) return;
+    if (!await hasBarrier(application, io)) return;
+    const { folders } = await api.client(AppService).getFolders({ application });
+    const hasNewerData = (await new RootAccess(options.dataDir, application).covers()).length > 0 ||
+      folders?.origins.some(({ volume, isIncomplete }) =>
+        !isIncomplete && !Object.hasOwn(folders.outdated, volume)
+      );
+    const service = !hasNewerData && hasRun && folders?.hadRealPaths
+      ? await serviceWithOtherVersion(application, { engine, api })
+      : undefined;
+    if (!hasNewerData && service === undefined) return await liftBarrier(application, engine);
+    const reason = hasNewerData ? "has its data" : `may have run another version of ${service}`;
+    await io.err(formatLines([
+      `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" migrates it back to Docker`,
+    ]));
+  } catch (error) {
+    // A later "hypercore down" tries again.
+    if (isEngineStopped(error as Error)) return;
+    await io.err(formatLines([`warning: Docker may be unable to start ${application}: ${reasonOf(error)}`]));
+  }
+}
+
+/** Lets Docker run the project of an application again. Can be repeated. Throws `CommandError`. */
+export async function liftBarrier(
+  application: string,
+  engine: DockerEngine,
+): Promise<void> {
+  const containers = await engine.containers();
+  const placeholders = placeholdersIn(containers, application);
+  if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
+  for (
+    const container of containers.filter((each) =>
+      isOfApplication(each, application) ||
+      placeholders.some(({ Name }) => Name + SUFFIX === each.Name)
+    )
+  ) {
+    const { Id } = container;
+    const name = nameOf(container);
+    if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
+    if (isBlocked(container)) {
+      await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
+    }
+  }
+  await unblockNetworks(containers, { application, engine });
+}

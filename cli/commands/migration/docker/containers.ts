@@ -1,0 +1,127 @@
+import { inStages } from "../../../../agent/scheduling/apps/core/releases.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { allDone } from "../../../../runtime/lib/async.ts";
+import type { Io } from "../../../io.ts";
+import type { Journal, StoppedProject } from "../../apps/deployment/changes.ts";
+import type { DockerContainer, DockerEngine } from "./engine.ts";
+import { nameOf, serviceOf } from "./project.ts";
+
+/** Time between two looks at a health check, milliseconds, and their maximum number before dependents start anyway. */
+const [HEALTH_POLL_MS, MAX_HEALTH_POLLS] = [500, 240];
+
+/** Stops containers with their own signals and grace, each before its dependencies, so that they stay stopped after a reboot. */
+export async function stopProject(
+  containers: readonly DockerContainer[],
+  { services, engine, journal, signal }: {
+    services: readonly Service[];
+    engine: DockerEngine;
+    journal: Journal;
+    signal: AbortSignal;
+  },
+): Promise<void> {
+  const policies = containers.map((each) => ({
+    id: each.Id,
+    before: policyOf(each),
+    after: policyAfterMove(each),
+  }))
+    .filter(({ before, after }) => before !== after);
+  const project: StoppedProject = { stages: stagesOf(containers, services), policies, stopping: [] };
+  await journal.add("stoppedProjects", project);
+  await setPolicies(project, { engine, to: "after" });
+  for (const stage of project.stages.toReversed()) {
+    signal.throwIfAborted();
+    project.stopping = idsOf(stage);
+    await journal.save();
+    await engine.change(["stop", ...project.stopping]);
+  }
+  project.stopping = [];
+}
+
+/** Reverses {@linkcode stopProject} as far as it can. Returns the reasons of the steps that failed. */
+export async function restoreProject(
+  project: StoppedProject,
+  { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
+): Promise<string[]> {
+  const problems: string[] = [];
+  const note = (error: Error) => void problems.push(error.message);
+  const change = async (verb: string, ids: string[], unless: "Running" | "Paused") => {
+    const now = await engine.inspect("container", ids);
+    const due = ids.filter((id) => !now.some(({ Id, State }) => Id === id && State[unless]));
+    if (due.length > 0) await engine.change([verb, ...due]);
+  };
+  // Docker completes the stop that a dead command has asked for, also of a container that we would now find running.
+  if (project.stopping.length > 0) await engine.change(["stop", ...project.stopping]).catch(note);
+  await setPolicies(project, { engine, to: "before" }).catch(note);
+  for (const stage of project.stages) {
+    await change("start", idsOf(stage), "Running").catch(note);
+    await awaitHealth(idsOf(stage.filter(({ isAwaited }) => isAwaited)), { engine, io }).catch(note);
+  }
+  await change("pause", idsOf(project.stages.flat().filter(({ isPaused }) => isPaused)), "Paused").catch(
+    note,
+  );
+  return problems;
+}
+
+/** Waits for the first result of the containers' health checks. */
+async function awaitHealth(
+  ids: readonly string[],
+  { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
+): Promise<void> {
+  for (let polls = 0; polls < MAX_HEALTH_POLLS; polls++) {
+    const now = await engine.inspect("container", ids);
+    if (!now.some(({ State }) => State.Running && State.Health?.Status === "starting")) return;
+    await io.sleep(HEALTH_POLL_MS, new AbortController().signal);
+  }
+}
+
+async function setPolicies(
+  { policies }: StoppedProject,
+  { engine, to }: { engine: DockerEngine; to: "before" | "after" },
+): Promise<void> {
+  await allDone(Array.from(
+    Map.groupBy(policies, (each) => each[to]),
+    ([name, all]) => engine.change(["update", `--restart=${name}`, ...idsOf(all)]),
+  ));
+}
+
+/** Groups the containers that run, dependencies first. Those that no service replaces, such as Traefik, come last. */
+function stagesOf(
+  containers: readonly DockerContainer[],
+  services: readonly Service[],
+): StoppedProject["stages"] {
+  const running = containers.filter(({ State }) => State.Running);
+  const awaited = services.flatMap(({ dependsOn }) => dependsOn).filter(({ condition }) =>
+    condition === "healthy"
+  );
+  const stages = inStages(services)
+    .map((stage) => running.filter((each) => stage.some(({ name }) => name === serviceOf(each))));
+  const others = running.filter((each) => !stages.flat().includes(each));
+  return [...stages, others].filter((stage) => stage.length > 0).map((stage) =>
+    stage.map((each) => ({
+      id: each.Id,
+      name: nameOf(each),
+      isPaused: each.State.Paused,
+      isAwaited: awaited.some(({ service }) => service === serviceOf(each)),
+    }))
+  );
+}
+
+function idsOf(containers: readonly { id: string }[]): string[] {
+  return containers.map(({ id }) => id);
+}
+
+/** Returns a container's restart policy as `docker update` takes it. */
+function policyOf({ HostConfig: { RestartPolicy: { Name, MaximumRetryCount } } }: DockerContainer): string {
+  return (Name || "no") + (MaximumRetryCount > 0 ? `:${MaximumRetryCount}` : "");
+}
+
+/**
+ * Returns the policy with which a container stays stopped when dockerd starts. Only `unless-stopped` heeds a `docker stop` then, and
+ * only one that found the container running.
+ */
+export function policyAfterMove(container: DockerContainer): string {
+  const policy = policyOf(container);
+  return policy === "unless-stopped" || (policy === "always" && container.State.Running)
+    ? "unless-stopped"
+    : "no";
+}

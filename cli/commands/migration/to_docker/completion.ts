@@ -1,0 +1,103 @@
+/** Completes a way back whose command has died after it removed the application, so that only Docker can still run the project. */
+
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { selectedVolumes } from "../../apps/docker/present.ts";
+import type { Undoing } from "../../apps/docker/undo.ts";
+import type { Departure } from "../../apps/deployment/changes.ts";
+import {
+  beginCopies,
+  finishCopies,
+  installCopies,
+  openCopies,
+  receiveCopies,
+  removeReleased,
+  requireRoom,
+} from "./copies.ts";
+import { requireStopped, restorePolicies, startProject } from "./docker_project.ts";
+
+/** Removes the applications that the cluster still has of several that leave together. Their departure is never undone. */
+export async function removeRemaining(departures: readonly Departure[], { api }: Undoing): Promise<void> {
+  for (const { application } of departures.length > 1 ? departures : []) {
+    if (await findApplication(api, application) !== undefined) {
+      await changeApplication("remove", { application, api });
+    }
+  }
+}
+
+/**
+ * Installs the copies that are left, and starts the projects in Docker. Returns false, and changes nothing, if the cluster has one of the
+ * applications. Can be repeated; `save` stores the progress. Throws an Error with a reason.
+ */
+export async function completeDepartures(
+  departures: readonly Departure[],
+  { save, ...undoing }: Undoing & { save: () => Promise<void> },
+): Promise<boolean> {
+  const { api, io } = undoing;
+  for (const { application } of departures) {
+    const state = await findApplication(api, application);
+    if (state?.status === "removing") throw new Error(`the cluster is still removing "${application}"`);
+    if (state !== undefined) return false;
+  }
+  for (const departure of departures.filter(({ isInstalled }) => !isInstalled)) {
+    using held = new DisposableStack();
+    const leaving = { ...await leavingOf(departure, undoing), held };
+    await requireStopped(departure.destinations, leaving);
+    // The agent may have covered the folders again, and programs of this machine may have written to them.
+    const copies = await openCopies(departure.destinations, leaving);
+    await requireRoom(copies, leaving);
+    await beginCopies(copies, leaving);
+    await finishCopies(copies, leaving);
+    await receiveCopies(copies, leaving);
+    await installCopies(copies, leaving);
+    departure.isInstalled = true;
+    await save();
+  }
+  for (const departure of departures) {
+    const leaving = await leavingOf(departure, undoing);
+    const { signal } = leaving;
+    await restorePolicies(leaving, signal);
+    const released = await selectedVolumes({ names: departure.released, slots: [] }, api);
+    await removeReleased(released.map(({ name }) => name), leaving);
+    const runs = departure.wasRunning &&
+      await startProject(leaving, { except: departure.idleServices, recreates: departure.recreates, signal });
+    await io.err(
+      `${departure.application} was migrated back to Docker, and ${
+        runs ? "is running there" : "is not running"
+      }\n`,
+    );
+  }
+  return departures.length > 0;
+}
+
+/** Stops or removes an application, and waits for the outcome. Throws an Error with a reason. */
+export async function changeApplication(
+  verb: "stop" | "remove",
+  { application, graceMs, api }: { application: string; graceMs?: number; api: Api },
+): Promise<void> {
+  for await (const { event } of api.client(AppService)[verb]({ application, graceMs }, { timeoutMs: 0 })) {
+    if (event.case === "outcome" && event.value.problem !== "") throw new Error(event.value.problem);
+  }
+}
+
+async function leavingOf(
+  { application, folder, cwd, env, selection, services }: Departure,
+  { options, api, io }: Undoing,
+) {
+  // JSON drops the options that are undefined, which must not fall back to those of another project.
+  const own = selection &&
+    { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
+  return {
+    application,
+    services,
+    project: { application: { name: application }, folder },
+    known: await api.client(AppService).getFolders({ application }),
+    root: new RootAccess(options.dataDir, application),
+    io: { ...io, cwd: () => cwd, env: (name: string) => env[name], environment: () => env },
+    options: { ...options, ...own },
+    api,
+    signal: new AbortController().signal,
+  };
+}

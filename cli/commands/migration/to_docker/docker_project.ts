@@ -1,0 +1,242 @@
+/** Prepares Docker's containers and volumes for the data. The functions throw an Error with a reason. */
+
+import type { Destination } from "../../../../agent/node/root_access.ts";
+import { isFolderVolume } from "../../../../agent/spec/home/mount_sources.ts";
+import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
+import { composeFlags, composeInput } from "../../project.ts";
+import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
+import { containersOf, volumesOf } from "../../apps/docker/choices.ts";
+import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
+import { projectFolders } from "../coexistence/notice.ts";
+import {
+  type DockerProject,
+  labelOf,
+  nameOf,
+  projectsNamed,
+  projectsOf,
+  writtenPaths,
+} from "../docker/project.ts";
+import { findDocker, idMapsOfEngine, localEngine } from "../../apps/docker/survey.ts";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { serviceNameOf } from "../../../parse/values.ts";
+import type { Journal } from "../../apps/deployment/changes.ts";
+import { mountsOfOthers } from "../../apps/mounts/shared_volumes.ts";
+import type { Leaving } from "./leaving.ts";
+
+/** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */
+const KEEP_IMAGES = "--pull=missing";
+
+/** What leads to the project in Docker. */
+type Located = Pick<Leaving, "options" | "io"> & {
+  project: { application: { name: string }; folder: string };
+  /** Keys of the services that are to run; by default those of the active profiles. */
+  services?: readonly string[];
+};
+
+/**
+ * Returns the directories of Docker's volumes, for all volumes that none of the `folders` receives; none if the machine has no Docker.
+ * Compose creates the containers that are missing, because only a container can have an anonymous volume. It replaces those of other
+ * images, which a reboot would start.
+ */
+export async function volumeDestinations(
+  leaving: Leaving & { journal: Journal; folders: readonly Destination[] },
+  signal: AbortSignal,
+): Promise<Destination[]> {
+  const { project: { application: { name: application, services } }, folders, io } = leaving;
+  const names = leaving.volumes.map(({ name }) => name)
+    .filter((name) => !folders.some(({ volume }) => volume === name));
+  if (DockerEngine.find(io) === undefined) return [];
+  const { engine, info, docker: before } = await localEngine(io);
+  if (names.length === 0 && !projectOf(before, leaving)?.containers.length) return [];
+  const idMaps = names.length > 0 ? idMapsOfEngine(info, io) : undefined;
+  await io.err("creating Docker's containers and volumes\n");
+  const external = [
+    ...names.filter((name) => services.some(({ externalVolumes }) => externalVolumes.includes(name))),
+    // The owner of a shared volume may come later in this run, because it needs a network of this project.
+    ...mountsOfOthers(leaving).filter(({ shared }) => leaving.together.includes(shared.application))
+      .map(({ mount }) => mount.source),
+  ];
+  for (const name of external) await engine.change(["volume", "create", name]);
+  const keys = Object.keys(leaving.compose?.config.services ?? {})
+    .filter((key) => services.some(({ name }) => name === serviceNameOf(key)));
+  const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES, "--", ...keys];
+  await withoutBarrier(() => engine.compose(create, { home: leaving.options.userHome, signal }), {
+    application,
+    engine,
+    journal: leaving.journal,
+  }).catch(async (cause) => {
+    throw await withMissingNetworks(cause, { leaving, engine });
+  });
+  const { docker, project } = await findDocker(leaving);
+  const found = new Map<string, Destination>();
+  for (const service of services) {
+    for (const [at, container] of containersOf(service, project).entries()) {
+      for (const [target, source] of volumesOf(container, docker)) {
+        const volume = service.template!.mounts.find((each) => each.target === target)?.source ??
+          slotVolumeName(
+            slotId({ application, service: service.name, slot: service.isGlobal ? leaving.nodeId : at + 1 }),
+            target,
+          );
+        if (!names.includes(volume) || source.Options?.type === "tmpfs") continue;
+        const path = await directoryOf(source);
+        const isShifted = container.HostConfig.UsernsMode !== "host";
+        found.set(path, { path, volume, isPrivate: true, idMaps: isShifted ? idMaps : undefined });
+      }
+    }
+  }
+  for (const volume of new Set(names).difference(new Set(found.values().map(({ volume }) => volume)))) {
+    const source = await unmountedVolume(volume, { ...leaving, engine, projectName: project.name });
+    if (source === undefined) continue;
+    const path = await directoryOf(source);
+    if (found.has(path)) {
+      throw new Error(
+        `Docker's volume ${source.Name} cannot take both ${found.get(path)!.volume} and ${volume}. ` +
+          'Run "hypercore volume remove" for the one that you do not need, which deletes its data',
+      );
+    }
+    found.set(path, { path, volume, isPrivate: true, idMaps });
+    await io.err(
+      formatLines([`no active service mounts ${volume}; its data goes to Docker's volume ${source.Name}`]),
+    );
+  }
+  return [...found.values()];
+}
+
+/**
+ * Returns the volume of Docker for a volume that none of the created containers mounts, and creates it if it is missing. It has the name
+ * and the labels with which Compose finds it once a service needs it. Returns undefined if an earlier run has given the data to a directory.
+ */
+async function unmountedVolume(
+  volume: string,
+  { engine, projectName, ...leaving }: Leaving & { engine: DockerEngine; projectName: string },
+): Promise<DockerVolume | undefined> {
+  const application = leaving.project.application.name;
+  const declared = Object.entries(leaving.compose?.config.volumes ?? {}).find(([, { name }]) =>
+    name === volume
+  );
+  const suffix = volume.startsWith(`${application}_`) ? volume.slice(application.length + 1) : undefined;
+  const name = declared === undefined && suffix !== undefined ? `${projectName}_${suffix}` : volume;
+  const [present] = await engine.inspect("volume", [name]);
+  if (present === undefined) {
+    const isReturned = Object.hasOwn(leaving.known.folders?.outdated ?? {}, volume);
+    if (isReturned && isFolderVolume(volume, application)) return undefined;
+    const labels = { project: projectName, volume: declared?.[0] ?? suffix ?? volume };
+    const flags = Object.entries(labels).map(([key, value]) => `--label=com.docker.compose.${key}=${value}`);
+    await engine.change(["volume", "create", ...flags, "--", name]);
+    return (await engine.inspect("volume", [name]))[0];
+  }
+  // A token can choose the name of a volume, and must not replace another project's data that way.
+  if (declared !== undefined || labelOf(present, "project") === projectName) return present;
+  throw new Error(
+    `Docker's volume ${name} does not belong to the project ${projectName}, so it cannot take the data of ${volume}. ` +
+      `Remove one of the two volumes. "hypercore volume export ${volume}" saves the cluster's data`,
+  );
+}
+
+async function directoryOf({ Name, Mountpoint, Driver, Options }: DockerVolume): Promise<string> {
+  if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
+    throw new Error(`Docker's volume ${Name} is not a plain directory; remove it from Docker`);
+  }
+  return await Deno.realPath(Mountpoint);
+}
+
+/** Throws if Docker runs a container of the project, or one that can write to these destinations. */
+export async function requireStopped(destinations: readonly Destination[], leaving: Located): Promise<void> {
+  const docker = await stateOf(leaving);
+  const own = projectOf(docker, leaving)?.containers ?? [];
+  const paths = destinations.map(({ path }) => path);
+  const running = docker.containers.filter((each) =>
+    each.State.Running && (own.includes(each) || each.Mounts.some(({ Source }) => paths.includes(Source)) ||
+      commonFolder(writtenPaths([each]).filter((path) => !isSystemPath(path)), paths) !== undefined)
+  ).map(nameOf);
+  if (running.length > 0) {
+    throw new Error(
+      `running Docker containers use files that the migration would replace; run "docker stop ${
+        running.join(" ")
+      }"`,
+    );
+  }
+}
+
+/** Lets Docker's containers start again, with the restart policies of the Compose files, which the move has changed. */
+export async function restorePolicies(leaving: Located, signal: AbortSignal): Promise<void> {
+  const docker = await stateOf(leaving);
+  const project = projectOf(docker, leaving);
+  const engine = DockerEngine.find(leaving.io)!;
+  if (engine !== undefined) await liftBarrier(leaving.project.application.name, engine);
+  if (project === undefined) return;
+  const config = ["config", "--format=json", "--", ...leaving.services ?? []];
+  const { services } = JSON.parse(
+    await engine.compose([...composeFlags(leaving.options, leaving.io), ...config], {
+      home: leaving.options.userHome,
+      signal,
+    }),
+  );
+  for (const container of project.containers) {
+    const service = services[labelOf(container, "service")!];
+    if (service !== undefined) {
+      await engine.change(["update", `--restart=${policyOf(service)}`, container.Id]);
+    }
+  }
+}
+
+/** Runs `docker compose up -d` for all services `except` some, by their names in the cluster. Returns false if the machine has no Docker. */
+export async function startProject(
+  { options, services, io }: Located,
+  { except, recreates, signal }: { except: readonly string[]; recreates?: boolean; signal: AbortSignal },
+): Promise<boolean> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) return false;
+  const flags = composeFlags(options, io);
+  const run = { home: options.userHome, signal };
+  const keys = services ??
+    (await engine.compose([...flags, "config", "--services"], run)).split("\n").filter(Boolean);
+  const wanted = keys.filter((key) => !except.includes(serviceNameOf(key)));
+  const up = ["up", "--detach", KEEP_IMAGES, ...recreates ? ["--force-recreate"] : []];
+  await engine.compose([...flags, ...up, "--", ...wanted], run);
+  return true;
+}
+
+/** Returns the policy that Compose gives the containers of a service, as `docker update` takes it. */
+function policyOf(
+  { restart = "no", deploy }: {
+    restart?: string;
+    deploy?: { restart_policy?: { condition?: string; max_attempts?: number } };
+  },
+): string {
+  if (deploy?.restart_policy === undefined) return restart;
+  const { condition = "none", max_attempts: attempts } = deploy.restart_policy;
+  return { none: "no", any: "always" }[condition] ?? (attempts ? `${condition}:${attempts}` : condition);
+}
+
+async function stateOf({ io }: Located): Promise<DockerState> {
+  return await DockerEngine.find(io)?.state() ?? { containers: [], volumes: [] };
+}
+
+function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {
+  const named = projectsNamed(leaving.project.application.name, {
+    projects: projectsOf(docker),
+    folders: projectFolders(leaving),
+  });
+  const { projectName } = composeInput(leaving.options, leaving.io);
+  return named.find(({ name }) => name === projectName) ?? named.at(0);
+}
+
+/** Adds a remedy to an error of Compose if Docker lacks external networks of the project, as after their owner was removed. */
+async function withMissingNetworks(
+  error: Error,
+  { leaving, engine }: { leaving: Leaving; engine: DockerEngine },
+): Promise<Error> {
+  const external = Object.values(leaving.compose?.config.networks ?? {}).filter((each) => each.external)
+    .map(({ name }) => name);
+  const present = await engine.inspect("network", external).catch(() => undefined);
+  const commands = external.filter((name) => present?.every(({ Name }) => Name !== name))
+    .map((name) => `"docker network create ${name}"`);
+  if (commands.length === 0) return error;
+  const remedy = `Docker lacks an external network of the project. Run ${
+    commands.join(" and ")
+  }, and try again`;
+  return new Error(`${error.message.trim()}. ${remedy}`, { cause: error });
+}

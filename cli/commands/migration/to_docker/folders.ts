@@ -1,0 +1,82 @@
+/** Decides which paths of this machine get their data back. Only root's consent and the Compose files name them, never a record of the cluster. */
+
+import { existsSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
+import type { Destination } from "../../../../agent/node/root_access.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { statOf } from "../../../compose/local_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { ownSharedVolumes } from "../../apps/mounts/shared_volumes.ts";
+import type { Leaving } from "./leaving.ts";
+import { isFilledVolume } from "../../../../agent/spec/home/mount_sources.ts";
+import { checkoutCommand } from "../../../../agent/spec/advice.ts";
+
+type Project = Pick<Leaving, "project" | "known" | "root">;
+
+/** Returns the covered folders. Throws an Error with a reason if one is not mounted on this node. */
+export async function coveredFolders({ project, known, root }: Project): Promise<Destination[]> {
+  const covers = (await root.covers()).filter(({ isTaken }) => isTaken);
+  const { volumes = [], outdated = {} } = known.folders ?? {};
+  for (const { path, volume } of volumes) {
+    if (Object.hasOwn(outdated, volume) || covers.some((each) => each.volume === volume)) continue;
+    throw new Error(
+      `${path} is not mounted as a managed directory on this node; first run ${
+        checkoutCommand(project.application.name, known.folders?.home)
+      }`,
+    );
+  }
+  return covers.filter(({ volume }) => !ownSharedVolumes({ known }).includes(volume))
+    .map(({ path, movedTo = path, volume }) => ({ path: movedTo, volume }));
+}
+
+/** Returns the paths from which a deploy from elsewhere has filled volumes. Throws an Error with a reason if one cannot be replaced whole. */
+export async function filledPaths({ project, known, root }: Project): Promise<Destination[]> {
+  const found: Destination[] = [];
+  for (
+    const { mount, ...local } of filledMounts({ project, known }).sort((a, b) =>
+      a.path.length - b.path.length
+    )
+  ) {
+    // A token can write to the volume of a path that the Compose files only let the application read.
+    if (local.isReadOnly && existsSync(local.path)) continue;
+    const path = await root.realPath(local.path);
+    if (path === undefined) {
+      throw new Error(
+        `a workload could redirect ${local.path}; replace the symbolic link in that path with a directory`,
+      );
+    }
+    const around = found.find((each) => isWithin(path, each.path) || isWithin(local.path, each.path));
+    if (around?.volume === mount.source) continue;
+    const other = around?.path ?? instructionPaths(project).find((each) => isWithin(each, path));
+    if (other !== undefined) {
+      throw new Error(
+        `${path} cannot be replaced as a whole, because it overlaps ${other}; run "hypercore down", take what you need from ` +
+          `"hypercore volume export ${mount.source}", remove that volume, and repeat this command`,
+      );
+    }
+    found.push({ path, volume: mount.source, inner: mount.subpath });
+  }
+  return found;
+}
+
+/** Returns the paths in the Compose files for which the services have filled volumes, each with that mount. */
+export function filledMounts({ project, known: { folders } }: Omit<Project, "root">) {
+  return project.localMounts.flatMap((local) => {
+    const mount = folders?.mounts.find((each) =>
+      each.service === local.service && each.mount!.target === local.target
+    )
+      ?.mount;
+    const isFilled = mount?.type === "volume" &&
+      isFilledVolume(mount.source, { ...folders!, application: project.application.name });
+    return isFilled ? { ...local, mount } : [];
+  });
+}
+
+/** Returns the paths whose content Docker or Git would run as root. Of a link, both ends count. */
+function instructionPaths({ folder, sourcePaths }: Leaving["project"]): string[] {
+  return [
+    ...sourcePaths.map(({ path }) => path).filter((path) => !statOf(path)?.isDirectory),
+    join(folder, ".git"),
+  ]
+    .flatMap((path) => [realPath(path), join(realPath(dirname(path)), basename(path))]);
+}

@@ -1,0 +1,320 @@
+/**
+ * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes all other volumes of the inventory
+ * to Docker's (docker_project.ts). Real paths stay as they are. selection.ts reads the projects, and plan.ts checks them before anything
+ * stops. No path changes until all copies are complete, and the cluster has noted that its volumes
+ * are outdated. From then on, a repetition only installs the copies that are left. If the command dies or fails, its guard starts the
+ * applications again, or, once they are being removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
+ */
+
+import { ConnectError } from "@connectrpc/connect";
+import type { PlainCopy } from "../../../../agent/node/root_access.ts";
+import { originalText } from "../../../../agent/spec/home/home_text.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { allDone } from "../../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { apiError, connectApi } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { CommandError, exitCode, UsageError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { TargetOptions } from "../../lifecycle/targets.ts";
+import { composeInput } from "../../project.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import { readProject } from "../../apps/project/read_project.ts";
+import type { Departure } from "../../apps/deployment/changes.ts";
+import { CommandJournal } from "../../apps/journal/mod.ts";
+import { undoChanges } from "../../apps/journal/undo.ts";
+import { isRootOnNode } from "../../apps/deployment/root.ts";
+import { changeApplication } from "./completion.ts";
+import {
+  beginCopies,
+  finishCopies,
+  installCopies,
+  isOutdated,
+  openCopies,
+  receiveCopies,
+  removeReleased,
+  requireRoom,
+} from "./copies.ts";
+import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
+import { returnImages } from "./images.ts";
+import type { SelectedProject } from "./leaving.ts";
+import { joins, type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
+import { awaitFreePorts } from "./ports.ts";
+import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selection.ts";
+
+const GOES_ON =
+  "it is too late to undo this: the migration back to Docker continues in the background, and starts the project in Docker\n";
+
+/** What all projects of a run share. */
+interface Run extends Pick<Deployment, "options" | "api" | "io"> {
+  journal: CommandJournal;
+  graceMs?: number;
+  signal: AbortSignal;
+}
+
+/** A project whose data is being copied. */
+interface Writing extends Plan, Run {
+  application: string;
+  copies: PlainCopy[];
+  /** Closes the copies. */
+  held: DisposableStack;
+}
+
+/** Runs `hypercore down --to-docker`. */
+export async function toDocker(
+  given: readonly string[],
+  options: TargetOptions & { yes?: true; with?: string[] },
+  terminal: Io,
+): Promise<number> {
+  const project = await readProject({ ...options, services: [] }, terminal);
+  const { name } = project.application;
+  if (given.some((each) => each !== name) || options.id !== undefined) {
+    throw new UsageError(
+      `--to-docker: it migrates the whole project in this directory, "${name}"; name other projects with --with`,
+    );
+  }
+  const action = `Cannot migrate "${name}" back to Docker`;
+  if (!isRootOnNode({ options, io: terminal })) {
+    throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
+  }
+  await using journal = new CommandJournal({ project, options, io: terminal });
+  // The working directory of the process is gone once a managed directory has become a plain one.
+  const cwd = terminal.cwd();
+  const io = { ...journal.output.io, cwd: () => cwd };
+  const api = connectApi(options, io);
+  const fail = (error: Error): never => {
+    if (error instanceof ConnectError) throw apiError(action, api, error);
+    throw error.message.startsWith(action)
+      ? error
+      : new CommandError(`${action}: ${printable(error.message, Infinity)}`);
+  };
+  const plans = await selectProjects(project, { options, action, api, io, journal }).then(planProjects).catch(
+    fail,
+  );
+  using interrupt = untilInterrupted(io);
+  await carryOut(plans, { options, api, io, journal, graceMs: options.grace, signal: interrupt.signal })
+    .catch(
+      (error) => {
+        throw interrupt.error(action, () => fail(error));
+      },
+    );
+  return exitCode.ok;
+}
+
+/** Returns the command's own project, followed by those of `--with`. */
+async function selectProjects(
+  own: Deployment["project"],
+  { journal, ...command }: Pick<Deployment, "options" | "action" | "api" | "io"> & Pick<Run, "journal">,
+): Promise<SelectedProject[]> {
+  await journal.awaitEarlier(own.application.name);
+  const selected = [await selectProject(own, command)];
+  const isSelected = (name: string) => selected.some(({ project }) => project.application.name === name);
+  for (const given of command.options.with ?? []) {
+    if (isSelected(given)) continue;
+    const source = await sourceOfOther(given, command);
+    const project = await readProject({ ...source.options, services: [] }, source.io);
+    if (isSelected(project.application.name)) continue;
+    await journal.awaitEarlier(project.application.name);
+    selected.push(await selectProject(project, { ...command, ...source }));
+  }
+  return selected;
+}
+
+async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
+  const { journal, io, signal } = run;
+  using all = new DisposableStack();
+  const projects = plans.map((plan): Writing => {
+    const held = all.use(new DisposableStack());
+    return {
+      ...run,
+      ...plan,
+      application: plan.project.application.name,
+      copies: [],
+      held,
+    };
+  });
+  const { departures } = journal.changes;
+  await journal.begin(projects);
+  try {
+    for (const writing of projects) await prepare(writing);
+    await requireRoom(projects.flatMap(({ copies }) => copies), run);
+    // A volume of another node that is in use can be copied only after its users are removed.
+    const usedBefore = usedVolumes(plans.map(({ inventory }) => inventory));
+    for (const writing of projects) {
+      await beginCopies(writing.copies, writing);
+      await receiveCopies(writing.copies.filter((copy) => !isAmong(copy, usedBefore)), writing);
+    }
+    const used = usedBefore.union(await depart(projects, run));
+    for (const writing of projects) {
+      await receiveCopies(writing.copies.filter((copy) => isAmong(copy, used)), writing);
+    }
+  } catch (error) {
+    await undo(projects, run);
+    throw error;
+  }
+  try {
+    for (const [at, writing] of projects.entries()) {
+      await installCopies(writing.copies, writing);
+      departures[at].isInstalled = true;
+      await journal.save();
+    }
+    // A project may mount the data of another one, so Docker can start none of them before all have their data.
+    for (const [at, writing] of projects.entries()) {
+      await restorePolicies({ ...writing, services: departures[at].services }, signal);
+      await removeReleased(departures[at].released, writing);
+    }
+    await awaitFreePorts(projects, signal);
+    signal.throwIfAborted();
+  } catch (cause) {
+    await io.err(GOES_ON);
+    throw new Error(
+      `${reasonOf(cause)}; fix the cause, and if the project does not start then, repeat this command`,
+      { cause },
+    );
+  }
+  for (const [at, writing] of projects.entries()) await report(departures[at], writing);
+  if (departures.some(({ released }) => released.length > 0)) {
+    await io.err('first run "cd ." in each other shell that is in a directory of the project\n');
+  }
+  await journal.end("succeeded");
+}
+
+function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): boolean {
+  return volumes.has(destination.volume);
+}
+
+/** Gives Docker the images, containers and volumes of a project, and opens its copies. */
+async function prepare(writing: Writing): Promise<void> {
+  const folders = [...writing.covered, ...writing.filled];
+  await returnImages(writing.images, writing);
+  const destinations = [...folders, ...await volumeDestinations({ ...writing, folders }, writing.signal)];
+  await requireStopped(destinations, writing);
+  writing.copies.push(...await openCopies(destinations, writing));
+}
+
+/**
+ * Stops the applications, copies their last changes on this node, notes their departures in the journal, and removes them. Returns the
+ * names of the volumes that they used last.
+ */
+async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<Set<string>> {
+  const departures: Departure[] = [];
+  const deployed: Writing[] = [];
+  for (const writing of projects) {
+    const { application, project: { folder }, compose, options, copies } = writing;
+    const destinations = copies.map(({ destination }) => destination);
+    await requireStopped(destinations, writing);
+    const state = await findApplication(api, application, signal);
+    const services = state?.services ?? [];
+    const running = services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
+    const { files: file, envFiles: envFile, profiles, projectName, projectDirectory } = composeInput(
+      options,
+      writing.io,
+    );
+    departures.push({
+      application,
+      folder,
+      cwd: writing.io.cwd(),
+      env: writing.io.environment(),
+      selection: {
+        file: [...file],
+        envFile: [...envFile],
+        profile: [...profiles],
+        projectName,
+        projectDirectory,
+        userHome: options.userHome,
+      },
+      services: compose?.started,
+      recreates: projects.some((other) => joins(writing, other)),
+      destinations,
+      released: copies.filter(({ isCovered }) => isCovered).map(({ destination }) => destination.volume),
+      wasRunning: running.length > 0 && state?.status !== "stopped",
+      idleServices: services.map(({ name }) => name).filter((name) => !running.includes(name)),
+    });
+    if (state === undefined) continue;
+    deployed.push(writing);
+    await journal.add("stoppedServices", { application, services: running, isSettled: false });
+  }
+  await allDone(deployed.map(async (writing, at) => {
+    await io.err(`stopping ${writing.application}\n`);
+    await changeApplication("stop", writing);
+    journal.changes.stoppedServices[at].isSettled = true;
+  }));
+  await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
+  for (const writing of projects) await requireOwnVolumes(writing);
+  // A deployment or a job may have begun to use a volume that was copied as an unused one.
+  const inventories = await Promise.all(
+    deployed.map(({ application }) => api.client(AppService).getInventory({ application }, { signal })),
+  );
+  signal.throwIfAborted();
+  journal.changes.departures.push(...departures);
+  await journal.save();
+  await allDone(deployed.map((writing) => changeApplication("remove", writing)));
+  return usedVolumes(inventories.map(({ volumes }) => volumes));
+}
+
+/** Starts the applications again. Once one may have been removed, leaves an interrupted command or an unfinished removal to its guard. */
+async function undo(projects: readonly Writing[], run: Run): Promise<void> {
+  const { journal, api, io, signal } = run;
+  const { departures, stoppedServices } = journal.changes;
+  const findAll = () =>
+    Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
+  // Starting only some of the applications again would leave the site divided between Docker and the cluster.
+  if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(GOES_ON);
+  await undoChanges(journal, run);
+  const states = await findAll();
+  const removed = stoppedServices.filter((_, at) => states[at] === undefined);
+  const isRemoving = states.some((state) => state?.status === "removing") && departures.length > 0;
+  if (isRemoving || (removed.length > 0 && signal.aborted)) return await io.err(GOES_ON);
+  await journal.end("failed");
+  for (const { application, copies, held, known } of projects) {
+    for (const copy of copies) if (!isOutdated(copy, { known })) await copy.discard();
+    held.dispose();
+    await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+  }
+  await io.err(
+    formatLines(
+      removed.map(({ application }) =>
+        `warning: "${application}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"`
+      ),
+    ),
+  );
+}
+
+async function report({ destinations, released, recreates }: Departure, writing: Writing): Promise<void> {
+  const { application, known, inventory, compose, node, volumes, together, io } = writing;
+  const written = new Set([
+    ...destinations.map(({ volume }) => volume),
+    ...Object.keys(known.folders?.outdated ?? {}),
+  ]);
+  const owned = inventory.filter(({ isOwned, isOutdated }) => isOwned && !isOutdated);
+  const all = new Set([...owned, ...volumes].map(({ name }) => name));
+  const outdated = [...written].filter((each) => !released.includes(each));
+  await io.err(formatLines([
+    ...Array.from(
+      all.difference(written),
+      (volume) => `warning: only the cluster has the data in ${volume}; "hypercore volume export" fetches it`,
+    ),
+    ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) => originalText(folder!)),
+    ...outdated.length > 0
+      ? [
+        `the cluster keeps its outdated volumes until "hypercore volume remove" deletes them: ${
+          outdated.join(" ")
+        }`,
+      ]
+      : [],
+    ...compose?.needsName
+      ? [
+        `note: Docker has the data under the project name ${compose.config.name}. Give "-p ${compose.config.name}" to every ` +
+        `command of Compose, or add COMPOSE_PROJECT_NAME=${compose.config.name} to the file .env.`,
+      ]
+      : [],
+  ]));
+  const command = startCommand(writing, {
+    changesDirectory: released.length > 0 || together.length > 1,
+    recreates,
+  });
+  await io.out(formatLines([`${application} was migrated back to Docker; start it with "${command}"`]));
+}

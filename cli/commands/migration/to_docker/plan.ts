@@ -1,0 +1,318 @@
+/** Plans `down --to-docker` for one or several projects, and asks if need be. Changes nothing, and throws an Error with a reason. */
+
+import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import type { Destination } from "../../../../agent/node/root_access.ts";
+import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
+import { adviseNodeLost, checkoutCommand } from "../../../../agent/spec/advice.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { owningApplication } from "../../../../agent/spec/replica_name.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { resolvePath } from "../../../compose/project_path.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { grantConsent } from "../../apps/consent/mod.ts";
+import { type Consent, consentParagraph, reviewConsent } from "../../apps/consent/review.ts";
+import { hasBarrier } from "../docker/barrier.ts";
+import { DockerEngine } from "../docker/engine.ts";
+import { LABEL } from "../docker/network_barrier.ts";
+import { mountedVolumes, selectedVolumes } from "../../apps/docker/present.ts";
+import { hostMountsOf } from "../../apps/mounts/home.ts";
+import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
+import { insist, textOf } from "../../apps/deployment/question.ts";
+import { requireStopped } from "./docker_project.ts";
+import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
+import { planImages, type ReturnedImage } from "./images.ts";
+import type { Leaving, SelectedProject } from "./leaving.ts";
+import { requirePorts } from "./ports.ts";
+import { strayEntries } from "./stray_entries.ts";
+
+/** A project, with what it takes besides the volumes that become Docker's. */
+export interface Plan extends Leaving {
+  covered: Destination[];
+  filled: Destination[];
+  images: ReturnedImage[];
+}
+
+/** Returns the plans of the projects, in the order in which Docker must create and start them. */
+export async function planProjects(selected: readonly SelectedProject[]): Promise<Plan[]> {
+  const together = selected.map(({ project }) => project.application.name);
+  const plans: Plan[] = [];
+  for (const each of inStartOrder(selected)) {
+    const taken = plans.flatMap(({ volumes }) => volumes).map(({ name }) => name);
+    const plan = await planProject({ ...each, together }, taken).catch((cause) => {
+      if (each === selected[0] || cause.constructor !== Error) throw cause;
+      throw new Error(
+        `${each.project.application.name}, which --with names, cannot be migrated back: ${cause.message}`,
+        { cause },
+      );
+    });
+    plans.push(plan);
+  }
+  await requireNetworks(plans);
+  await requirePorts(plans);
+  await confirmCuts(plans[0]);
+  await confirm(plans);
+  return plans;
+}
+
+/** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the services that leave. */
+export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
+  const { together, volumes, root, api } = leaving;
+  await requireNoSharers(await root.covers(), { ...leaving, except: together });
+  const names = volumes.map(({ name }) => name);
+  for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
+    if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);
+    if (volumes.some((each) => each.name === name && each.node !== node)) {
+      throw new Error(`the volume ${name} has moved; try again`);
+    }
+  }
+  const { states } = await api.client(ClusterService).list({});
+  for (const { id, sourceRequest: request } of states.flatMap(({ workloads }) => workloads)) {
+    const shared = request && requestedVolumes(request).find((name) => names.includes(name));
+    const application = request?.replica?.application;
+    if (shared === undefined || together.includes(application ?? "")) continue;
+    const remedy = application ? `add "--with ${application}" to migrate both` : "remove it first";
+    throw new Error(`the workload ${request!.name || id} uses the volume ${shared} too; ${remedy}`);
+  }
+}
+
+/**
+ * Orders projects so that each follows those that create its external networks, and if possible those whose volumes it mounts. A project
+ * cannot start without its networks, but all volumes exist by then.
+ */
+function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
+  const mounts = (user: SelectedProject, owner: SelectedProject) =>
+    mountsOfOthers(user).some(({ shared }) => shared.application === owner.project.application.name);
+  const left = [...projects];
+  const ordered: SelectedProject[] = [];
+  while (left.length > 0) {
+    const isFree = (needs: typeof joins) => (project: SelectedProject) =>
+      !left.some((other) => other !== project && needs(project, other));
+    const possible = left.filter(isFree(joins));
+    const next = possible.find(isFree(mounts)) ?? possible[0] ?? left[0];
+    ordered.push(...left.splice(left.indexOf(next), 1));
+  }
+  return ordered;
+}
+
+/** Reports whether a project's services join a network that another project creates. */
+export function joins(user: SelectedProject, owner: SelectedProject): boolean {
+  const created = networksOf(owner, { isExternal: false });
+  return networksOf(user, { isExternal: true }).some((name) => created.includes(name));
+}
+
+/** Returns the names of the networks that the services join which are to run in Docker. */
+function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: boolean }): string[] {
+  const keys = compose?.started.flatMap((key) => Object.keys(compose.config.services[key].networks ?? {})) ??
+    [];
+  return keys.flatMap((key) => compose!.config.networks?.[key] ?? [])
+    .filter(({ external = false }) => external === isExternal).map(({ name }) => name);
+}
+
+/** Throws if an external network is only a placeholder of an application that stays. Compose would create the containers, but not start them. */
+async function requireNetworks(plans: readonly Plan[]): Promise<void> {
+  const [{ together, io }] = plans;
+  const engine = DockerEngine.find(io);
+  const needed = plans.flatMap((plan) => networksOf(plan, { isExternal: true }));
+  if (engine === undefined || needed.length === 0) return;
+  for (const owner of (await engine.labelValues(LABEL)).filter((name) => !together.includes(name))) {
+    const blocked = (await engine.networks(`${LABEL}=${owner}`)).find((name) => needed.includes(name));
+    if (blocked === undefined) continue;
+    throw new Error(
+      `Docker cannot use the network ${blocked} while "${owner}" is in the cluster. Add "--with ${owner}" to migrate both`,
+    );
+  }
+}
+
+/** `taken` are the names of the volumes that earlier projects of the same run take. */
+async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly string[]): Promise<Plan> {
+  const { project, project: { application }, known, inventory, nodeId, root, api, io } = selected;
+  const home = known.folders?.home ?? known.home;
+  if (home !== undefined && home.nodeId !== nodeId) {
+    throw new Error(
+      `its home node is ${home.node}; run this command there, or first ${
+        checkoutCommand(application.name, known.folders?.home)
+      }`,
+    );
+  }
+  const covered = await coveredFolders(selected);
+  const filled = await filledPaths(selected);
+  // Docker runs one replica of a global service, which gets the data of this node's.
+  application.services = application.services.map((each) =>
+    each.isGlobal ? onNode(each, { id: nodeId }) : each
+  );
+  const { names, slots } = mountedVolumes(application, nodeId);
+  const ofPaths = [
+    ...(await root.covers()).map(({ volume }) => volume),
+    ...filledMounts({ project, known }).map(({ mount }) => mount.source),
+  ];
+  // The inventory of an application that version 0.4.0 has removed can lack a volume with a name of its own.
+  const mounted = await selectedVolumes({ names: [...names, ...ofPaths], slots }, api);
+  // Without Docker, only directories leave the cluster.
+  const owned = DockerEngine.find(io) === undefined ? [] : inventory.filter(({ isOwned }) => isOwned);
+  const wanted = new Set([...mounted, ...owned].map(({ name }) => name))
+    .difference(new Set([...taken, ...returnedByOthers(selected)]));
+  const leaving = { ...selected, volumes: await selectedVolumes({ names: [...wanted], slots: [] }, api) };
+  await requireWholeProject(leaving, mounted.map(({ name }) => name));
+  requireReadable(leaving);
+  await requireOwnVolumes(leaving);
+  const images = await planImages(leaving);
+  await requireStopped([...covered, ...filled], leaving).catch((cause) => {
+    if (covered.length > 0 || !isMigratedBack(leaving)) throw cause;
+    throw new Error("it has been migrated back already, and Docker runs it. Nothing is left to do", {
+      cause,
+    });
+  });
+  return { ...leaving, covered, filled, images };
+}
+
+/** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
+function isMigratedBack({ state, volumes, inventory }: Leaving): boolean {
+  const isOutdated = (name: string) => inventory.some((each) => each.name === name && each.isOutdated);
+  return state === undefined && volumes.length > 0 && volumes.every(({ name }) => isOutdated(name));
+}
+
+/** Returns the names of the volumes that other applications have returned to Docker, or return in this run. Throws if one still has to. */
+function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
+  const { project, known, inventory, together } = leaving;
+  const mounts = mountsOfOthers(leaving);
+  const waiting = mounts.find(({ shared }) => !shared.isOutdated && !together.includes(shared.application))
+    ?.shared;
+  if (waiting !== undefined) {
+    throw new Error(
+      `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} is migrated back; add "--with ${waiting.application}", ` +
+        `or first run "hypercore stop ${project.application.name}", and this command for ${waiting.application}`,
+    );
+  }
+  const outdated = inventory.filter(({ name, isOutdated }) =>
+    isOutdated && !Object.hasOwn(known.folders?.outdated ?? {}, name)
+  );
+  return [...mounts.map(({ mount }) => mount.source), ...outdated.map(({ name }) => name)];
+}
+
+/** `mounted` are the names of the volumes that the Compose files mount. */
+async function requireWholeProject(
+  { project: { application }, known, state, volumes, io }: Leaving,
+  mounted: readonly string[],
+): Promise<void> {
+  if (
+    state === undefined && volumes.length + mounted.length === 0 && !await hasBarrier(application.name, io)
+  ) {
+    throw new Error("the cluster has neither that application nor its volumes");
+  }
+  if (state?.status === "rolling out" || known.folders?.origins.some(({ isIncomplete }) => isIncomplete)) {
+    throw new Error("a deployment of it has not finished; wait for that deployment, or repeat it");
+  }
+  for (const { name, volumes: used } of state?.services ?? []) {
+    const left = Object.keys(used).find((each) => !each.includes("/") && !mounted.includes(each));
+    if (left === undefined || application.services.some((each) => each.name === name && each.isGlobal)) {
+      continue;
+    }
+    throw new Error(
+      `its service ${name} has data in ${left}, which these Compose files do not mount; pass the same -f and --profile as when you deployed it`,
+    );
+  }
+}
+
+/** Throws if the node of a volume is unreachable, or if a name stands for two volumes. */
+function requireReadable({ project: { application, folder }, known, inventory, volumes }: Leaving): void {
+  const taken = inventory.filter(({ name }) => volumes.some((each) => each.name === name));
+  for (const [name, [{ node, mirrorNodes }, namesake]] of Map.groupBy(taken, ({ name }) => name)) {
+    if (namesake !== undefined) {
+      throw new Error(
+        `${node!.name} and ${
+          namesake.node!.name
+        } each have a volume ${name}. Delete the one whose data you do not need`,
+      );
+    }
+    if (node!.isReachable) continue;
+    const remedy = known.hasHome && mirrorNodes.some(({ isReachable }) => isReachable)
+      ? `Start ${
+        node!.name
+      }, or let a mirror take over with "hypercore checkout ${application.name} ${folder}"`
+      : `Start ${node!.name}. If it is gone for good, ${adviseNodeLost(node!.name)}`;
+    throw new Error(`the volume ${name} is on ${node!.name}, which is unreachable. ${remedy}`);
+  }
+}
+
+/** Asks, also with `--yes`, if running applications stay in the cluster and share a network with those that leave. */
+async function confirmCuts(leaving: Leaving): Promise<void> {
+  const { together, api, io } = leaving;
+  if (DockerEngine.find(io) === undefined) return;
+  const { states } = await api.client(ClusterService).list({});
+  const members = states.flatMap(({ workloads }) => workloads).flatMap((workload) => {
+    const { sourceRequest: request, status } = workload;
+    const application = request && owningApplication(request);
+    if (!application || hasEnded(workload) || status === "stopped") return [];
+    return request.networks.map((network) => ({ application, network }));
+  });
+  const own = members.filter(({ application }) => together.includes(application));
+  const cuts = members.filter(({ application, network }) =>
+    !together.includes(application) && own.some((each) => each.network === network)
+  );
+  if (cuts.length === 0) return;
+  const lines = cuts.map(({ application, network }) => {
+    const peer = own.find((each) => each.network === network)!.application;
+    return `! "${application}" stays in the cluster, and will no longer reach "${peer}" on the network "${network}"`;
+  });
+  const flags = new Set(cuts.map(({ application }) => `--with ${application}`));
+  await insist(formatLines([...new Set(lines)]), {
+    ...leaving,
+    reason: "--yes does not confirm disconnecting another application",
+    advice: `add ${[...flags].join(" ")} to migrate them together, or confirm in a terminal`,
+  });
+}
+
+/** Asks before it replaces files that the user may have edited, and before visitors lose their way. */
+async function confirm(plans: readonly Plan[]): Promise<void> {
+  const [first] = plans;
+  const { members } = await first.api.client(ClusterAdminService).members({});
+  const text = formatLines([...plans.flatMap(planLines), ...strayEntries(members, first)]);
+  const consents = await Promise.all(plans.map(consentForDocker));
+  const paragraphs = [
+    ...consents.map((each) => consentParagraph(each)).filter(({ needsConsent }) => needsConsent),
+    { text, needsConsent: /^!/m.test(text) },
+  ].map((each) => ({ ...each, isOnce: true }));
+  if (!await grantConsent(consents, { ...first, paragraphs })) await first.io.err(textOf(paragraphs));
+}
+
+/** Returns the consent that the files need, because Docker builds and creates what they describe. It holds for this command only. */
+async function consentForDocker(plan: Plan): Promise<Consent> {
+  const { project } = plan;
+  const mountedPaths = project.localMounts.map(({ path }) => resolvePath(path));
+  // A deployment stores only the wider access of a path that services mount both ways.
+  const reaches = project.reaches.filter(({ kind, name }) =>
+    kind !== "folder" || !name.endsWith(":ro") ||
+    !project.reaches.some((other) => other.name === name.replace(/:ro$/, ":rw"))
+  );
+  const hostMounts = hostMountsOf({ allowances: [] }, { ...plan, services: [] });
+  const consent = await reviewConsent({ ...project, reaches, mountedPaths }, { ...plan, hostMounts });
+  return { ...consent, granted: undefined };
+}
+
+function planLines(
+  { project, state, inventory, covered, filled, volumes, node, together, io }: Plan,
+): string[] {
+  const { name, services } = project.application;
+  const isUsed = (volume: string) => inventory.some((each) => each.name === volume && each.state === "used");
+  const orphans = (state?.services ?? []).filter(({ name, replicas }) =>
+    replicas > 0 && !services.some((each) => each.name === name)
+  );
+  return [
+    ...together.length > 1 ? [`= migrates ${name} with the Compose files in ${project.folder}`] : [],
+    ...covered.map(({ path }) =>
+      `= makes ${path} a plain directory with the same files, and removes its volume`
+    ),
+    ...filled.map(({ path, volume }) =>
+      `! replaces ${path} with the files of the volume ${volume}; the current directory is set aside, with any edits that you made there`
+    ),
+    ...volumes.filter((each) => each.node !== node && isUsed(each.name)).map((each) =>
+      `! copies ${each.name} from ${each.node} while the application is down; to shorten the downtime, first move its service here with "hypercore move"`
+    ),
+    ...DockerEngine.find(io) === undefined
+      ? []
+      : orphans.map((service) =>
+        `! Docker will not run ${name}/${service.name}, because these Compose files do not define that service`
+      ),
+  ];
+}

@@ -1,0 +1,261 @@
+/**
+ * Reads the projects that migrate back to Docker, and decides which project name and profiles Docker gets. The functions change nothing,
+ * and throw an Error with a reason.
+ */
+
+import { basename, relative, resolve } from "node:path";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { shellWord } from "../../../../runtime/lib/text.ts";
+import { isOfService } from "../../../../runtime/volumes/generated_names.ts";
+import { findApplication } from "../../../client/names.ts";
+import { defaultFiles } from "../../../compose/model/default_files.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import type { ProjectOptions } from "../../../options/mod.ts";
+import { serviceNameOf } from "../../../parse/values.ts";
+import { composeInput } from "../../project.ts";
+import type { Deployment, ProjectSource } from "../../apps/deployment/deployment.ts";
+import { DockerEngine } from "../docker/engine.ts";
+import { inDirectory, sourceOf } from "../../apps/docker/joint_move.ts";
+import { type ComposeConfig, composeConfig } from "../docker/network_barrier.ts";
+import { projectFolders } from "../coexistence/notice.ts";
+import { foldersOf, projectsNamed, projectsOf } from "../docker/project.ts";
+import { localEngine } from "../../apps/docker/survey.ts";
+import { knownFolders } from "../../apps/mounts/known_folders.ts";
+import { rootAccess } from "../../apps/deployment/root.ts";
+import { readProject } from "../../apps/project/read_project.ts";
+import type { ProjectInDocker, SelectedProject } from "./leaving.ts";
+
+type Command = Pick<Deployment, "options" | "action" | "api" | "io">;
+
+/** Options that undo those with which the command has selected its own project. */
+const NO_SELECTION = {
+  file: [],
+  envFile: [],
+  profile: [],
+  projectName: undefined,
+  projectDirectory: undefined,
+} satisfies ProjectOptions;
+
+/**
+ * Returns a project with the services that the flags activate, and with those of inactive profiles that are deployed or have data of
+ * their own. `asked` is the project as the flags select it.
+ */
+export async function selectProject(
+  asked: Deployment["project"],
+  command: Command,
+): Promise<SelectedProject> {
+  const { api, options, io } = command;
+  const application = asked.application.name;
+  const known = await knownFolders(asked, command);
+  const state = await findApplication(api, application);
+  const inventory = (await api.client(AppService).getInventory({ application })).volumes
+    .filter(({ state }) => state !== "deleted");
+  if (known.isDeployed) await requireSameFiles(asked, command);
+  const inactive = asked.inactiveServices.filter((service) =>
+    state?.services.some(({ name }) => name === service) ||
+    known.folders?.mounts.some((guard) => guard.service === service) ||
+    inventory.some(({ name }) => isOfService({ application, service }, name))
+  );
+  const active = asked.application.services.map(({ name }) => name);
+  const wanted = [...active, ...inactive];
+  const project = inactive.length === 0
+    ? asked
+    : await readProject({ ...options, activeServices: wanted, services: [] }, io);
+  project.application.services = project.application.services.filter(({ name }) => wanted.includes(name));
+  const { node, nodeId } = known;
+  const root = rootAccess({ ...command, project })!;
+  const selected = {
+    ...command,
+    options: { ...options, userHome: project.userHome },
+    project,
+    known,
+    state,
+    inventory,
+    root,
+    node,
+    nodeId,
+  };
+  const deployed = (state?.services ?? []).filter(({ replicas }) => replicas > 0).map(({ name }) => name);
+  return { ...selected, ...await selectInDocker(selected, [...active, ...deployed]) };
+}
+
+/** Returns how to read the project that a value of `--with` names: an application, or its directory. */
+export async function sourceOfOther(given: string, command: Command): Promise<ProjectSource> {
+  const { api, io } = command;
+  const options = { ...command.options, ...NO_SELECTION };
+  if (given.includes("/")) return { options, io: inDirectory(resolve(io.cwd(), given), io) };
+  const application = normalizedName(given);
+  const { folders, nodeId, isDeployed } = await api.client(AppService).getFolders({ application });
+  // Only root sets a home directory. A token may have chosen every other path that the cluster has stored.
+  const home = folders?.home?.nodeId === nodeId ? folders.home.folder : undefined;
+  const docker = await DockerEngine.find(io)?.state();
+  const [project] = projectsNamed(application, {
+    projects: docker === undefined ? [] : projectsOf(docker),
+    folders: home === undefined ? [] : [home],
+  });
+  const [dockerDirectory] = project === undefined ? [] : foldersOf(project);
+  if (dockerDirectory !== undefined && (home === undefined || (!isDeployed && home === dockerDirectory))) {
+    return sourceOf(project, { ...command, options });
+  }
+  if (home === undefined) {
+    throw new Error(
+      `the directory of "${given}" on this node is unknown. Give its path instead, as in "--with /srv/${application}"`,
+    );
+  }
+  const flags = isDeployed ? await deployedArguments(application, command) : [];
+  const valuesOf = (flag: string) => flags.filter((_, at) => flags[at - 1] === flag);
+  return {
+    options: {
+      ...options,
+      projectName: application,
+      file: valuesOf("-f"),
+      envFile: valuesOf("--env-file"),
+      profile: valuesOf("--profile"),
+      projectDirectory: valuesOf("--project-directory").at(0),
+    },
+    io: inDirectory(home, io),
+  };
+}
+
+/** Returns the names of the volumes that any of these projects mounts. One project can write to a volume that is unused for its owner. */
+export function usedVolumes(
+  inventories: readonly (readonly Pick<InventoryVolume, "name" | "state">[])[],
+): Set<string> {
+  return new Set(inventories.flat().filter(({ state }) => state === "used").map(({ name }) => name));
+}
+
+/** Returns the shell command that starts a project once it has left the cluster. */
+export function startCommand(
+  { compose, options, io }: SelectedProject,
+  { changesDirectory, recreates }: { changesDirectory: boolean; recreates?: boolean },
+): string {
+  const { files, projectName, projectDirectory, profiles, envFiles } = composeInput(options, io);
+  const listed = io.env("COMPOSE_FILE")?.split(io.env("COMPOSE_PATH_SEPARATOR") || ":") ?? [];
+  const flags = (flag: string, values: readonly string[]) => values.flatMap((value) => [flag, value]);
+  const hasDocker = DockerEngine.find(io) !== undefined;
+  const words = [
+    ...hasDocker ? ["docker", "compose"] : ["hypercore"],
+    ...flags("-p", projectName !== undefined && compose?.needsName !== false ? [projectName] : []),
+    ...flags("-f", files.length > 0 ? files : listed),
+    ...flags("--project-directory", projectDirectory ? [projectDirectory] : []),
+    ...flags("--env-file", envFiles),
+    ...flags("--profile", profiles),
+    ...hasDocker ? ["up", "-d"] : ["up"],
+    ...recreates ? ["--force-recreate"] : [],
+    ...compose?.namesServices ? compose.started : [],
+  ];
+  const quoted = (word: string) => /^[\w./-]+$/.test(word) ? word : shellWord(word);
+  // The command may be run with or without sudo.
+  const home = hasDocker && options.userHome !== undefined ? [`HOME=${quoted(options.userHome)}`] : [];
+  const start = [...home, ...words.map(quoted)].join(" ");
+  return changesDirectory ? `cd ${quoted(io.cwd())} && ${start}` : start;
+}
+
+/** Throws if the deployment was made with `-f` or `--env-file`, and the command has neither. Docker would get another configuration. */
+async function requireSameFiles(
+  { application, folder }: Deployment["project"],
+  command: Command,
+): Promise<void> {
+  const fileFlags = (flags: readonly string[]) =>
+    flags.filter((_, at) => [flags[at], flags[at - 1]].some((each) => ["-f", "--env-file"].includes(each)));
+  if (fileFlags(application.project!.arguments).length > 0) return;
+  const deployed = fileFlags(await deployedArguments(application.name, command));
+  const byDefault = defaultFiles(folder).flatMap((path) => ["-f", relative(folder, resolve(folder, path))]);
+  if (deployed.length === 0 || deployed.join() === byDefault.join()) return;
+  throw new Error(
+    `it was deployed with "${
+      deployed.join(" ")
+    }". Give these flags before "down", or choose other files with -f`,
+  );
+}
+
+/** Returns the flags that have selected the files and profiles of the current deployment; none if the cluster has not kept them. */
+async function deployedArguments(application: string, { api }: Command): Promise<string[]> {
+  const stored = await api.client(AppService).getProject({ application }).catch(() => undefined);
+  return stored?.project?.arguments ?? [];
+}
+
+/** Returns the options with which Compose starts these services on the project's data. */
+async function selectInDocker(
+  selected: SelectedProject,
+  services: readonly string[],
+): Promise<Pick<SelectedProject, "options" | "compose">> {
+  const { options, io } = selected;
+  if (DockerEngine.find(io) === undefined) {
+    // Once it is a plain directory, only its name leads to the application.
+    const { folder, application: { name } } = selected.project;
+    return {
+      options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },
+    };
+  }
+  // The printed command must also work in a shell that lacks this variable.
+  const { COMPOSE_PROJECT_NAME: _, ...environment } = io.environment();
+  const unnamed = {
+    options: { ...options, projectName: undefined },
+    io: { ...io, environment: () => environment },
+  };
+  const plain = await composeConfig(unnamed).catch(() => undefined);
+  const projectName = await nameInDocker(selected, plain?.name);
+  const needsName = projectName !== plain?.name;
+  const config = needsName
+    ? await composeConfig({ options: { ...options, projectName }, io }).catch(() => undefined)
+    : plain;
+  // `planImages` reports why Compose cannot read the project.
+  if (config === undefined) return { options };
+  const started = Object.keys(config.services).filter((key) => services.includes(serviceNameOf(key)));
+  const given = composeInput(options, io).profiles;
+  const { profiles, namesServices } = chooseProfiles(config, { started, given });
+  const compose: ProjectInDocker = { config, started, namesServices, needsName };
+  return { options: { ...options, projectName, profile: profiles }, compose };
+}
+
+/**
+ * Returns the name of the project in Docker, which prefixes its volumes. It may have underscores where the application's name has hyphens.
+ * `byDefault` is the name that Compose chooses without a flag.
+ */
+async function nameInDocker(selected: SelectedProject, byDefault: string | undefined): Promise<string> {
+  const { project: { application: { name: application } }, inventory, options, io } = selected;
+  const asked = [composeInput(options, io).projectName, io.env("COMPOSE_PROJECT_NAME"), byDefault];
+  const present = projectsNamed(application, {
+    projects: projectsOf((await localEngine(io)).docker),
+    folders: projectFolders(selected),
+  }).map(({ name }) => name);
+  // On another machine, only the names of the volumes that were copied from Docker tell the former name.
+  const former = inventory.flatMap(({ name, dockerVolume }) => {
+    const suffix = name.slice(application.length);
+    const isPrefixed = name.startsWith(`${application}_`) && dockerVolume.endsWith(suffix);
+    return isPrefixed ? dockerVolume.slice(0, -suffix.length) : [];
+  });
+  const candidates = [
+    ...asked.filter((name) => present.includes(name ?? "")),
+    ...present,
+    ...former,
+    ...asked,
+  ];
+  return candidates.find((name) =>
+    /^[a-z0-9][a-z0-9_-]*$/.test(name ?? "") && normalizedName(name!) === application
+  ) ??
+    application;
+}
+
+/** Returns the profiles that activate the `started` services and no others. If these do not suffice, commands must name the services. */
+export function chooseProfiles(
+  { services }: Pick<ComposeConfig, "services">,
+  { started, given }: Record<"started" | "given", readonly string[]>,
+): { profiles: string[]; namesServices: boolean } {
+  const profiles = [...given];
+  const startsNoOther = (profile: string) =>
+    Object.entries(services).every(([key, { profiles }]) =>
+      started.includes(key) || !profiles?.includes(profile)
+    );
+  let namesServices = false;
+  for (const key of started) {
+    const own = services[key].profiles ?? [];
+    if (own.length === 0 || profiles.some((each) => each === "*" || own.includes(each))) continue;
+    const profile = own.find(startsNoOther);
+    if (profile === undefined) namesServices = true;
+    else profiles.push(profile);
+  }
+  return { profiles, namesServices };
+}
