@@ -216,8 +216,8 @@ Deno.test("commands read the files of a project only through openPath", () => {
     "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
     "cli/commands/migration/docker/engine.ts",
-    "cli/commands/apps/docker/left_mounts.ts",
-    "cli/commands/apps/docker/survey.ts",
+    "cli/commands/migration/from_docker/left_mounts.ts",
+    "cli/commands/migration/from_docker/survey.ts",
     "cli/commands/apps/journal/files.ts",
     "cli/commands/apps/deployment/root.ts",
     "cli/commands/apps/deployment/notes.ts",
@@ -239,7 +239,7 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
     [
       // These pass the project to a module that asks for consent.
       "cli/commands/apps/consent/user_home.ts",
-      "cli/commands/apps/deploy.ts",
+      "cli/commands/apps/up.ts",
       "cli/commands/apps/project/read_project.ts",
       "cli/commands/migration/to_docker/mod.ts",
       "cli/commands/migration/to_docker/selection.ts",

@@ -57,7 +57,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(switchOption("--quiet-build", "do not print progress"))
     .addOption(impliedOption("--no-color"))
     .action(async (services, options) => {
-      const { deploy } = await import("./deploy.ts");
+      const { deploy } = await import("./up.ts");
       finish(
         await deploy(
           services,
@@ -72,7 +72,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(impliedOption("--wait"))
     .addOption(impliedOption("--remove-orphans"))
     .action(async (services, options) => {
-      const { deploy } = await import("./deploy.ts");
+      const { deploy } = await import("./up.ts");
       finish(await deploy(services, options, io));
     });
   addImageCommands(program, io, finish);

@@ -17,7 +17,7 @@ import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import { deployProject } from "./deploy.ts";
+import { deployProject } from "./up.ts";
 import { buildsOf, readProject, selectServices } from "./project/read_project.ts";
 import type { DeployOptions, Mounting } from "./deployment/deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";

@@ -9,7 +9,7 @@ import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { isBlocked, liftBarrier } from "../migration/docker/barrier.ts";
-import { isAnonymous } from "../apps/docker/choices.ts";
+import { isAnonymous } from "../migration/from_docker/choices.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../migration/docker/engine.ts";
 import { isOfApplication, labelOf, nameOf } from "../migration/docker/project.ts";
 import { normalizedName } from "../../compose/model/project_files.ts";

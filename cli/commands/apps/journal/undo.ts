@@ -3,7 +3,7 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { findApplication } from "../../../client/names.ts";
 import { restoreBarrier } from "../../migration/docker/barrier.ts";
 import { DockerEngine } from "../../migration/docker/engine.ts";
-import { returnToDocker, type Undoing } from "../docker/undo.ts";
+import { returnToDocker, type Undoing } from "../../migration/from_docker/undo.ts";
 import { followRollout } from "../rollout/rollout.ts";
 import type { Journal, StoppedServices } from "../deployment/changes.ts";
 

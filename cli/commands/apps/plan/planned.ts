@@ -2,7 +2,7 @@ import { clone, create } from "@bufbuild/protobuf";
 import { type DeployRequest, DeployRequestSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Consent } from "../consent/review.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import type { MovePlan } from "../docker/plan.ts";
+import type { MovePlan } from "../../migration/from_docker/plan.ts";
 import type { CoverPlan } from "../mounts/cover_plan.ts";
 import { type MountPlan, pendingPaths } from "../mounts/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";

@@ -10,7 +10,7 @@ import { printForecast } from "../../cluster/check.ts";
 import { awaitCopies } from "../data/await_copies.ts";
 import { cancelCopy } from "../mounts/copy_record.ts";
 import { raiseBarriers } from "../../migration/docker/barrier.ts";
-import { isMoving, noteTakeOver, reportMove } from "../docker/docker_move.ts";
+import { isMoving, noteTakeOver, reportMove } from "../../migration/from_docker/docker_move.ts";
 import { takeFirstBackup, volumesToBackUp } from "../data/first_backup.ts";
 import { offerHttps } from "../plan/https_offer.ts";
 import type { CommandJournal } from "../journal/mod.ts";

@@ -3,8 +3,8 @@
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { Copier, planTransfers, requireRoom } from "../data/copier.ts";
 import { beginCopy, hasCopies } from "../mounts/copy_record.ts";
-import { isMoving, noteBarriers, stopDocker, takeImages } from "../docker/docker_move.ts";
-import { volumeFolders } from "../docker/plan.ts";
+import { isMoving, noteBarriers, stopDocker, takeImages } from "../../migration/from_docker/docker_move.ts";
+import { volumeFolders } from "../../migration/from_docker/plan.ts";
 import { consentToCover, stopUsers } from "../data/covering.ts";
 import { pendingPaths } from "../mounts/mod.ts";
 import type { Attempt } from "../plan/planned.ts";

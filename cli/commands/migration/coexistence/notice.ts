@@ -14,8 +14,8 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { dataRoot, type DockerEngine, isEngineStopped } from "../docker/engine.ts";
-import { volumeCopies } from "../../apps/docker/choices.ts";
-import { mountedVolumes, presentVolumes } from "../../apps/docker/present.ts";
+import { volumeCopies } from "../from_docker/choices.ts";
+import { mountedVolumes, presentVolumes } from "../from_docker/present.ts";
 import {
   type DockerProject,
   projectsIn,

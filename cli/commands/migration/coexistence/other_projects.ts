@@ -4,7 +4,7 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { ForeignPath } from "../../apps/mounts/folders_to_cover.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { labelOf, nameOf } from "../docker/project.ts";
-import type { JointMove } from "../../apps/docker/survey.ts";
+import type { JointMove } from "../from_docker/survey.ts";
 
 /** Returns the folders of Docker's other projects, and what they and its running containers mount. Throws `CommandError` if Docker fails. */
 export async function pathsInDocker(deployment: Deployment, joint?: JointMove): Promise<ForeignPath[]> {

@@ -4,8 +4,8 @@ import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
-import { selectedVolumes } from "../../apps/docker/present.ts";
-import type { Undoing } from "../../apps/docker/undo.ts";
+import { selectedVolumes } from "../from_docker/present.ts";
+import type { Undoing } from "../from_docker/undo.ts";
 import type { Departure } from "../../apps/deployment/changes.ts";
 import {
   beginCopies,

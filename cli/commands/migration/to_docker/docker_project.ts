@@ -5,7 +5,7 @@ import { isFolderVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags, composeInput } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
-import { containersOf, volumesOf } from "../../apps/docker/choices.ts";
+import { containersOf, volumesOf } from "../from_docker/choices.ts";
 import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
 import { projectFolders } from "../coexistence/notice.ts";
 import {
@@ -16,7 +16,7 @@ import {
   projectsOf,
   writtenPaths,
 } from "../docker/project.ts";
-import { findDocker, idMapsOfEngine, localEngine } from "../../apps/docker/survey.ts";
+import { findDocker, idMapsOfEngine, localEngine } from "../from_docker/survey.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { formatLines } from "../../../output/mod.ts";

@@ -10,7 +10,7 @@ import { hasBarrier, isBlocked } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { composeConfig } from "../docker/network_barrier.ts";
 import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
-import { type FoundDocker, localEngine } from "../../apps/docker/survey.ts";
+import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
 import { variantOf } from "../docker/versions.ts";
 import { insist } from "../../apps/deployment/question.ts";
 import type { Leaving } from "./leaving.ts";

@@ -15,7 +15,7 @@ import { type Consent, consentParagraph, reviewConsent } from "../../apps/consen
 import { hasBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { LABEL } from "../docker/network_barrier.ts";
-import { mountedVolumes, selectedVolumes } from "../../apps/docker/present.ts";
+import { mountedVolumes, selectedVolumes } from "../from_docker/present.ts";
 import { hostMountsOf } from "../../apps/mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
 import { insist, textOf } from "../../apps/deployment/question.ts";

@@ -9,8 +9,8 @@ import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_na
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
-import type { DockerContainer, DockerState, DockerVolume } from "../../migration/docker/engine.ts";
-import { type DockerProject, labelOf, nameOf, serviceOf } from "../../migration/docker/project.ts";
+import type { DockerContainer, DockerState, DockerVolume } from "../docker/engine.ts";
+import { type DockerProject, labelOf, nameOf, serviceOf } from "../docker/project.ts";
 
 /** An application, and what Docker has of it. */
 export interface Move {

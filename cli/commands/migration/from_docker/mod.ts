@@ -12,15 +12,15 @@ import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import { insist, type Paragraph } from "../deployment/question.ts";
-import { bindsOf } from "../mounts/binds.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import { insist, type Paragraph } from "../../apps/deployment/question.ts";
+import { bindsOf } from "../../apps/mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
 import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type JointMove, survey } from "./survey.ts";
-import { isOnNode } from "../deployment/root.ts";
+import { isOnNode } from "../../apps/deployment/root.ts";
 
 /** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {

@@ -8,11 +8,11 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import type { BegunTakeOver, Changes, Journal } from "../deployment/changes.ts";
-import { liftBarrier, raiseBarriers } from "../../migration/docker/barrier.ts";
-import { restoreProject } from "../../migration/docker/containers.ts";
-import { DockerEngine } from "../../migration/docker/engine.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { BegunTakeOver, Changes, Journal } from "../../apps/deployment/changes.ts";
+import { liftBarrier, raiseBarriers } from "../docker/barrier.ts";
+import { restoreProject } from "../docker/containers.ts";
+import { DockerEngine } from "../docker/engine.ts";
 import { selectedVolumes } from "./present.ts";
 
 /** The way to the agent and to Docker. */

@@ -11,13 +11,13 @@ import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
-import { pathsOf } from "../data/covering.ts";
-import type { Planned } from "../plan/planned.ts";
-import type { Paragraph } from "../deployment/question.ts";
-import { isRootOnNode } from "../deployment/root.ts";
+import type { Deployment, ProjectSource } from "../../apps/deployment/deployment.ts";
+import { pathsOf } from "../../apps/data/covering.ts";
+import type { Planned } from "../../apps/plan/planned.ts";
+import type { Paragraph } from "../../apps/deployment/question.ts";
+import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
-import type { DockerState } from "../../migration/docker/engine.ts";
+import type { DockerState } from "../docker/engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
@@ -29,7 +29,7 @@ import {
   projectsOf,
   serviceOf,
   writtenPaths,
-} from "../../migration/docker/project.ts";
+} from "../docker/project.ts";
 import { externalProblem } from "./reachability/externals.ts";
 import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";

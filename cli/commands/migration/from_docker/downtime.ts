@@ -2,7 +2,7 @@
 
 import { stayingServices } from "../../../../agent/scheduling/apps/home/staying_services.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { Paragraph } from "../deployment/question.ts";
+import type { Paragraph } from "../../apps/deployment/question.ts";
 import type { MovePlan } from "./plan.ts";
 
 /** Time for the last changes and the rollout, seconds; see "Moving in from Docker" in docs/development/benchmarks.md. */

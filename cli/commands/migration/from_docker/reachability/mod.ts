@@ -20,15 +20,15 @@ import {
 import { type MachinePorts, readMachinePorts } from "../../../../../runtime/network/probe/machine_ports.ts";
 import { realPath } from "../../../../compose/reaches.ts";
 import { formatLines } from "../../../../output/mod.ts";
-import type { Deployment } from "../../deployment/deployment.ts";
-import { rootAccess } from "../../deployment/root.ts";
-import type { Planned } from "../../plan/planned.ts";
-import type { Paragraph } from "../../deployment/question.ts";
+import type { Deployment } from "../../../apps/deployment/deployment.ts";
+import { rootAccess } from "../../../apps/deployment/root.ts";
+import type { Planned } from "../../../apps/plan/planned.ts";
+import type { Paragraph } from "../../../apps/deployment/question.ts";
 import { containersOf } from "../choices.ts";
-import type { DockerContainer, DockerNetwork, DockerState } from "../../../migration/docker/engine.ts";
+import type { DockerContainer, DockerNetwork, DockerState } from "../../docker/engine.ts";
 import { isLocalApi } from "../mod.ts";
 import type { MovePlan } from "../plan.ts";
-import { type DockerProject, labelOf, nameOf } from "../../../migration/docker/project.ts";
+import { type DockerProject, labelOf, nameOf } from "../../docker/project.ts";
 import {
   type Client,
   type HostLosses,

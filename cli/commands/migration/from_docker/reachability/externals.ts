@@ -9,8 +9,8 @@ import {
 } from "../../../../compose/service/network_keys.ts";
 import { insteadOfMounting } from "../../../../compose/service/volumes.ts";
 import type { Move } from "../choices.ts";
-import type { DockerNetwork, DockerVolume } from "../../../migration/docker/engine.ts";
-import { labelOf } from "../../../migration/docker/project.ts";
+import type { DockerNetwork, DockerVolume } from "../../docker/engine.ts";
+import { labelOf } from "../../docker/project.ts";
 import { settingsOf } from "./mentions.ts";
 
 /**

@@ -3,11 +3,11 @@
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import type { TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { CopiedFolder } from "../deployment/deployment.ts";
+import type { CopiedFolder } from "../../apps/deployment/deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
-import type { DockerEngine } from "../../migration/docker/engine.ts";
-import { type DockerProject, foldersOf, nameOf } from "../../migration/docker/project.ts";
+import type { DockerEngine } from "../docker/engine.ts";
+import { type DockerProject, foldersOf, nameOf } from "../docker/project.ts";
 
 /** What a move from Docker will do. */
 export interface MovePlan extends Move {

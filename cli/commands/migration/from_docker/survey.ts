@@ -5,12 +5,12 @@ import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { CommandError } from "../../../exit.ts";
-import type { Deployment } from "../deployment/deployment.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { type Move, moveProblem, volumeCopies } from "./choices.ts";
-import { DockerEngine, type DockerInfo } from "../../migration/docker/engine.ts";
+import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
-import { projectFolders } from "../../migration/coexistence/notice.ts";
+import { projectFolders } from "../coexistence/notice.ts";
 import { ownerProblem } from "./owners.ts";
 import type { MovePlan } from "./plan.ts";
 import {
@@ -21,10 +21,10 @@ import {
   projectsOf,
   without,
   writtenPaths,
-} from "../../migration/docker/project.ts";
+} from "../docker/project.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
-import { entriesAt } from "../mounts/content.ts";
+import { entriesAt } from "../../apps/mounts/content.ts";
 
 /** Docker as the command has found it, and one of its projects. */
 export interface FoundDocker extends Pick<Move, "docker" | "project"> {

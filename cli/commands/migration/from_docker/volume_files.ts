@@ -2,8 +2,8 @@
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
-import { diskUsage } from "../mounts/disks.ts";
-import type { DockerVolume } from "../../migration/docker/engine.ts";
+import { diskUsage } from "../../apps/mounts/disks.ts";
+import type { DockerVolume } from "../docker/engine.ts";
 
 /**
  * Returns the maps of an engine with `userns-remap`, whose root folder ends with the first ids; undefined if the ranges are unknown.

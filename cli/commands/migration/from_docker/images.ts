@@ -9,9 +9,9 @@ import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { pushImage, savedImage } from "../../images/send_images.ts";
-import type { DockerContainer, DockerEngine, DockerImage } from "../../migration/docker/engine.ts";
+import type { DockerContainer, DockerEngine, DockerImage } from "../docker/engine.ts";
 import { containersOf, type Move } from "./choices.ts";
-import { nameOf, serviceOf } from "../../migration/docker/project.ts";
+import { nameOf, serviceOf } from "../docker/project.ts";
 
 /** An image of Docker, and the services that get it. */
 export interface TakenImage {

@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { readFiles } from "../../../compose/testing.ts";
 import { hostnamesOf, type Move, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
-import type { DockerContainer, DockerVolume } from "../../migration/docker/engine.ts";
+import type { DockerContainer, DockerVolume } from "../docker/engine.ts";
 import { leftMountProblem } from "./left_mounts.ts";
-import { projectsNamed, projectsOf } from "../../migration/docker/project.ts";
-import { dockerContainer, dockerVolume } from "../../migration/docker/testing.ts";
+import { projectsNamed, projectsOf } from "../docker/project.ts";
+import { dockerContainer, dockerVolume } from "../docker/testing.ts";
 
 const [DATA, ONE, TWO] = [
   dockerVolume("shop_data", { project: "shop" }),

@@ -9,10 +9,10 @@ import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError } from "../../../exit.ts";
-import { isIncomplete } from "../mounts/copy_record.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import type { VolumeSelection } from "../deployment/changes.ts";
-import { hasBarrier } from "../../migration/docker/barrier.ts";
+import { isIncomplete } from "../../apps/mounts/copy_record.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { VolumeSelection } from "../../apps/deployment/changes.ts";
+import { hasBarrier } from "../docker/barrier.ts";
 
 /** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
 export function presentVolumes(

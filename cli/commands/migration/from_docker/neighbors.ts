@@ -4,14 +4,8 @@ import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { portsOf } from "./choices.ts";
-import type { DockerContainer, DockerState } from "../../migration/docker/engine.ts";
-import {
-  type DockerProject,
-  foldersOf,
-  labelOf,
-  nameOf,
-  projectsOf,
-} from "../../migration/docker/project.ts";
+import type { DockerContainer, DockerState } from "../docker/engine.ts";
+import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf } from "../docker/project.ts";
 
 /** Docker's own networks, in which containers have no names. */
 const NAMELESS_NETWORKS = ["bridge", "host", "none"];

@@ -6,7 +6,7 @@ import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { DeployOptions, ProjectSource } from "./deployment/deployment.ts";
 import { hasBarrier, liftUnneededBarrier } from "../migration/docker/barrier.ts";
-import { isMigrated } from "./docker/present.ts";
+import { isMigrated } from "../migration/from_docker/present.ts";
 import { confirmFormerVersions } from "../migration/docker/versions.ts";
 import { barDocker, planBarrier } from "../migration/coexistence/writers.ts";
 import { CommandJournal } from "./journal/mod.ts";
@@ -56,7 +56,7 @@ export async function deployProject(
     const read = async ({ options, io }: ProjectSource) =>
       await deploymentOf(await readProject({ ...options, services }, io), { ...command, options, io });
     const plans = options.fromDocker
-      ? await (await import("./docker/joint_move.ts")).planJointMove(own, { read, plan })
+      ? await (await import("../migration/from_docker/joint_move.ts")).planJointMove(own, { read, plan })
       : [await plan(own)];
     await confirm(plans, own);
     await using afterwards = new AsyncDisposableStack();

@@ -12,9 +12,9 @@ import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { TIME_ZONE_FILES } from "../../../compose/service/volumes.ts";
 import { containersOf, isAnonymous, type Move, sourcesOf } from "./choices.ts";
-import type { DockerContainer, DockerImage, DockerVolume } from "../../migration/docker/engine.ts";
+import type { DockerContainer, DockerImage, DockerVolume } from "../docker/engine.ts";
 import { shortName } from "./plan.ts";
-import { labelOf, nameOf } from "../../migration/docker/project.ts";
+import { labelOf, nameOf } from "../docker/project.ts";
 
 /** A move whose services still have the mounts of the Compose files. */
 export interface UnplannedMove extends Move {

@@ -11,7 +11,7 @@ import {
   type OpenedPort,
   type Site,
 } from "../../../../../runtime/network/firewall/mod.ts";
-import type { DockerContainer } from "../../../migration/docker/engine.ts";
+import type { DockerContainer } from "../../docker/engine.ts";
 
 const ORIGINS = { internet: "the internet", lan: "the LAN" };
 

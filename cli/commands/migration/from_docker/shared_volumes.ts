@@ -4,12 +4,12 @@ import { create } from "@bufbuild/protobuf";
 import { type SharedVolume, SharedVolumeSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import type { Planned } from "../plan/planned.ts";
-import { mountsOfOthers, sharedVolumePath } from "../mounts/shared_volumes.ts";
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { Planned } from "../../apps/plan/planned.ts";
+import { mountsOfOthers, sharedVolumePath } from "../../apps/mounts/shared_volumes.ts";
 import { volumeCopies } from "./choices.ts";
-import type { DockerState } from "../../migration/docker/engine.ts";
-import type { DockerProject } from "../../migration/docker/project.ts";
+import type { DockerState } from "../docker/engine.ts";
+import type { DockerProject } from "../docker/project.ts";
 
 /**
  * Returns the names of the volumes that an application brings from Docker's `project`, and that `later` ones mount too. Throws

@@ -7,7 +7,7 @@ import { hasHostUsers } from "../../../../agent/spec/host_privileges.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { runCommand } from "../../../../runtime/lib/command.ts";
-import { bindsOf } from "../mounts/binds.ts";
+import { bindsOf } from "../../apps/mounts/binds.ts";
 import { containersOf, declaredCopies, type Move, sourcesOf } from "./choices.ts";
 
 const LAST_ID = IDS_PER_CONTAINER - 1;
