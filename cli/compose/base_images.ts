@@ -5,12 +5,16 @@ import type { Reaches } from "./reaches.ts";
 import type { ImageBuild } from "./types.ts";
 import { entryOf, textOf } from "./value.ts";
 
-/** Captures what may name an image in a Dockerfile. */
+/** Captures the parts of a Dockerfile that may name an image: the values of FROM, ARG and `--from`. */
 const BASE = /(?:^[ \t]*FROM\s+(?:--\S+\s+)*|^[ \t]*ARG\s+\w+=|--from=)(\S+)/gim;
 
 /**
- * Returns the builds, first those on whose `image` another one builds. Only these get that name in the builder, because it replaces an
- * image of this machine, which needs consent. Without it, the other build would use an old image, or a stranger's from a registry.
+ * Sorts the builds so that base images come first. A base image is a service's `image` that another build's
+ * Dockerfile uses.
+ *
+ * Only base images are tagged with their `image` name, because the tag replaces a local image and so needs
+ * the user's consent. Without the tag, the dependent build would use an outdated image, or pull an unrelated
+ * one from a registry.
  */
 export function withBaseTags(
   builds: readonly ImageBuild[],

@@ -23,14 +23,17 @@ import { realPath } from "./reaches.ts";
 /** Converts one key of a `build` section to command-line flags of the image builder. */
 type ReadArguments = (value: Value, project: Building) => string[];
 
-/** A project, and the inputs of one of its builds that were found so far. */
+/** A project, plus the input files found so far for the build that is being read. */
 type Building = Project & { inputs: BuildInput[] };
 
 /** Names under which builders look for the Dockerfile of a context. */
 const DEFAULT_DOCKERFILES = ["Dockerfile", "dockerfile", "Containerfile"];
-/** Names of the files that exclude paths from a context. They are also the endings of such files for one Dockerfile. */
+/**
+ * Names of the files that exclude paths from a build context. They also serve as suffixes, as in
+ * `Dockerfile.dockerignore`.
+ */
 const IGNORE_FILES = [".dockerignore", ".containerignore"];
-/** Matches a context that is an image, like those after FROM. */
+/** Matches a build context that refers to an image (`docker-image://…`). */
 const IMAGE_CONTEXT = /^docker-image:\/\/(?!.*\.\.)[\w./:@-]+$/;
 /** Matches a build cache that is an image in a registry. */
 const IMAGE_CACHE = /^(type=registry,ref=)?[\w./:@-]+$/;
@@ -40,7 +43,8 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   args: (value, { variables }) =>
     [...entriesOf(value)].flatMap(([name, entry]) => {
       if (!isNull(entry)) return ["--build-arg", `${name}=${textOf(entry)}`];
-      // The builder takes the value from its environment, so that the process list does not show it.
+      // Pass only the name. The builder reads the value from its environment, which keeps the value out of
+      // the process list.
       variables.get(name, entry.path);
       return isOwnVariable(name) ? [] : ["--build-arg", name];
     }),
@@ -123,7 +127,10 @@ export function buildOf(
   };
 }
 
-/** Returns the texts of the Dockerfiles that a builder may use, as far as they can be read. The builder reports one that it lacks. */
+/**
+ * Returns the contents of the Dockerfiles that a build may use. Skips unreadable files, because the builder
+ * reports those itself.
+ */
 export function readDockerfiles({ dockerfile, inputs = [] }: ImageBuild): string[] {
   if (dockerfile !== undefined) return [dockerfile];
   return inputs.filter(({ role }) => role === "dockerfile" || role === "default-dockerfile")
@@ -137,12 +144,15 @@ export function readDockerfiles({ dockerfile, inputs = [] }: ImageBuild): string
     });
 }
 
-/** Returns the reader of a flag that lets the builder use more than the project. `except` matches the values that do not. */
+/**
+ * Returns the converter for a builder flag that gives access to something outside the project, and so needs
+ * the user's consent. Values that match `except` need no consent.
+ */
 function reaching(flag: string, { except }: { except?: RegExp } = {}): ReadArguments {
   return (value, { reaches, inputs }) =>
     textsOf(value).flatMap((text) => {
       if (!except?.test(text)) reaches.add("build", `${flag} ${text}`, value.path);
-      // The builder looks for keys and local caches from the working directory.
+      // The builder resolves the paths of SSH keys and local caches against the working directory.
       for (const [, path] of text.matchAll(flag === "--ssh" ? /[=,]([^,]+)/g : /\b(?:src|dest)=([^,"]+)/gi)) {
         const absolute = resolve(path);
         const resolved = realPath(absolute) === absolute
@@ -159,7 +169,8 @@ function dockerfileOf(value: Value, { folder, project }: { folder: string; proje
   const path = isUrl(folder)
     ? textOf(value)
     : project.reaches.file(resolve(folder, textOf(value)), value.path);
-  // Beside a URL, the path can be one of this machine. Podman passes *.in through the C preprocessor, which includes any file.
+  // Both cases need consent. With a URL as context, the path can still refer to a local file. Podman runs
+  // *.in files through the C preprocessor, which can include any file.
   if (isUrl(folder) || path.endsWith(".in")) project.reaches.add("build", `--file ${path}`, value.path);
   if (isUrl(folder)) return path;
   addInput(project, { role: "dockerfile", argument: path });
@@ -167,7 +178,7 @@ function dockerfileOf(value: Value, { folder, project }: { folder: string; proje
   return path;
 }
 
-/** Adds an input whose path `Reaches.file` has checked. */
+/** Records an input file of the build. The path must already have been checked by `Reaches.file`. */
 function addInput({ inputs, reaches }: Building, input: Omit<BuildInput, "resolved">): void {
   inputs.push({ ...input, resolved: reaches.source(input.text ?? input.argument!) });
 }
@@ -180,10 +191,13 @@ function addIgnoreFiles(dockerfile: string, { value, project }: { value: Value; 
   }
 }
 
-/** Returns a file that builders read by themselves, and that needs consent only if it is a symbolic link; none if it is missing. */
+/**
+ * Resolves a file that builders read implicitly, such as `.dockerignore`. Returns an empty list if the file
+ * is missing. The file needs consent only if it is a symbolic link.
+ */
 function findImplied(path: string, { value, project }: { value: Value; project: Project }): ResolvedPath[] {
   const { reaches } = project;
-  // A context is not resolved a second time.
+  // If the parent directory is a build context, reuse the earlier resolution of its path.
   const parent = reaches.sourcePaths.get(dirname(path))?.realPath ?? realPath(dirname(path));
   const unlinked = { path, realPath: resolve(parent, basename(path)), links: [] };
   const resolved = isLink(unlinked.realPath) ? reaches.source(reaches.file(path, value.path)) : unlinked;
@@ -208,7 +222,7 @@ function secretOf(item: Value, project: Building): string {
   const id = fieldOf(target ?? item, target === undefined ? name : textOf(target));
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {
-    variables.get(textOf(variable), variable.path); // the builder reads it from its environment
+    variables.get(textOf(variable), variable.path); // the builder reads the secret from its environment
     return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
   }
   const file = requiredEntry(definition, "file");
@@ -218,7 +232,10 @@ function secretOf(item: Value, project: Building): string {
   return argument;
 }
 
-/** Returns a text for one field of a flag with comma-separated fields. Throws if the builder could read it differently. */
+/**
+ * Validates `text` as one field of a comma-separated builder flag, and returns it. Throws if the builder
+ * could parse the text differently.
+ */
 function fieldOf(value: Value, text: string): string {
   if (/^[^,="\p{Cc}]+$/u.test(text) && text === text.trim()) return text;
   throw invalid(

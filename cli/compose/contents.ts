@@ -20,7 +20,7 @@ export class Contents {
     }
   }
 
-  /** Reports whether the limits of the application allow this further content. */
+  /** Whether `data` can be added without exceeding the application's limits on file count and total size. */
   hasRoomFor(data: Uint8Array): boolean {
     return this.#contents.size < MAX_CONTENTS && this.#bytes + data.length <= MAX_CONTENTS_BYTES;
   }
@@ -56,8 +56,8 @@ export class Contents {
 }
 
 /**
- * Returns the owner and permissions that a local file gets in containers. World-readable files become files of root that no other user can write.
- * Other files keep their owner and permissions.
+ * Returns the owner and permissions that a local file gets in containers. A world-readable file is owned by
+ * root, and only root can write it. Other files keep their owner and permissions.
  */
 export function accessOf({ uid, gid, mode }: Pick<Deno.FileInfo, "uid" | "gid" | "mode">): FileAccess {
   const permissions = (mode ?? 0o644) & 0o777;

@@ -1,6 +1,7 @@
 /**
- * Finds the folders of this machine that show the live files of an application. Reading a project never opens one: it may be huge, every
- * access fails while its volume is away, and a workload decides what its files and links are.
+ * Finds the managed directories on this machine, which expose the live files of an application. Reading a
+ * project must never open a managed directory: it may be huge, every access fails while its volume is
+ * unavailable, and a workload controls its files and links.
  */
 
 import { dirname, join, resolve } from "node:path";
@@ -11,15 +12,19 @@ import type { CoveredFolder } from "./types.ts";
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
 
-/** Returns the folders of all applications. Any user can tell them by the failing mounts below their volumes. */
+/**
+ * Returns the managed directories of all applications on this machine. Needs no privileges, because they are
+ * recognized by their mounts.
+ */
 export function coveredFolders(): CoveredFolder[] {
   if (Deno.build.os !== "linux") return [];
   return mountedCovers().map(({ path, application }) => ({ path, application }));
 }
 
 /**
- * Follows an absolute path until it reaches one of these folders, whose paths are real. Returns that folder and the `rest` of the path,
- * without looking into it; undefined if the path passes through none.
+ * Resolves an absolute path step by step until it enters one of the given directories, whose paths must be
+ * free of symbolic links. Returns that directory and the unresolved `rest` of the path, or undefined if the
+ * path enters none of them. Never looks inside the directory.
  */
 export function enteredFolder<T extends { path: string }>(
   path: string,

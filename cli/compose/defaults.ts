@@ -4,7 +4,10 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { ReadService } from "./dependencies.ts";
 import type { Project } from "./service/service_draft.ts";
 
-/** Adds notes about defaults that differ from those of Docker Compose. tests/docker/differences.ts requires them. */
+/**
+ * Adds notes about defaults that differ from Docker Compose. tests/docker/differences.ts checks that these
+ * notes appear.
+ */
 export function noteDefaults(
   services: readonly ReadService[],
   { notes, localMounts }: Pick<Project, "notes" | "localMounts">,

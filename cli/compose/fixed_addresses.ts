@@ -1,19 +1,25 @@
-/** Services cannot choose their addresses. That does no harm unless something relies on the address that a file asks for. */
+/**
+ * Services cannot have fixed IP addresses. A Compose file that asks for one still works, unless another
+ * setting relies on that address.
+ */
 
 import { printable } from "../output/mod.ts";
 import type { ReadService } from "./dependencies.ts";
 import { entriesOf, entryOf, invalid, itemsOf, type Mapping, textOf, type Value } from "./value.ts";
 
-/** Keys with which a service asks for an address in a network. */
+/** Compose keys with which a service asks for a fixed IP address in a network. */
 export const ADDRESS_KEYS = ["ipv4_address", "ipv6_address"];
 
-/** A text that services get, and the key that has it. */
+/** A configuration value that is passed to a service, with the Compose key that defines it. */
 interface Setting {
   path: string;
   text: string;
 }
 
-/** Throws `UsageError` for a fixed address of a service or a gateway, or a subnet, that another setting of the project names. */
+/**
+ * Throws `UsageError` if a setting of the project relies on a fixed service address, gateway address or
+ * subnet.
+ */
 export function refuseNamedAddresses(services: readonly ReadService[], model: Mapping): void {
   const fixed = services.flatMap((service) => fixedAddressesOf(service, model));
   if (fixed.length === 0) return;
@@ -29,12 +35,12 @@ export function refuseNamedAddresses(services: readonly ReadService[], model: Ma
   }
 }
 
-/** Reports whether a text contains a whole address or network, and not only a longer one. */
+/** Whether `text` contains exactly this address or subnet. For example, 10.0.0.1 does not match 10.0.0.12. */
 export function namesAddress(text: string, address: string): boolean {
   return address !== "" && new RegExp(`(?<![\\w.])${RegExp.escape(address)}(?!\\w|\\.\\d)`, "i").test(text);
 }
 
-/** What to write in a setting that names a network's gateway, or its subnet. */
+/** Remedies for a setting that contains a network's gateway address or subnet. */
 export const INSTEAD_OF_GATEWAY = "use a name that extra_hosts maps to host-gateway instead";
 export const INSTEAD_OF_SUBNET = "write the ranges of the agents' --subnet and --subnet-pool there instead";
 const INSTEAD_OF_DNS = "remove that entry, and the service resolves names as its node does";
@@ -56,7 +62,7 @@ function fixedAddressesOf({ section, service }: ReadService, model: Mapping) {
 
 function settingsOfService({ section, service }: ReadService): Setting[] {
   const own = [...entriesOf(section)].flatMap(([key, value]) => key === "networks" ? [] : settingsIn(value));
-  // These include the variables of env files.
+  // The template's environment includes the variables from env files.
   const variables = service.template!.env.map((text) => ({
     path: `the variable ${text.split("=", 1)[0]} of ${service.name}`,
     text,

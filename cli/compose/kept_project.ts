@@ -1,4 +1,7 @@
-/** Describes the files from which an application was read, for the cluster to keep. `hypercore checkout` writes them again. */
+/**
+ * Collects the source files of an application so that the cluster can store them. `hypercore checkout` writes
+ * them back to disk.
+ */
 
 import { relative, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
@@ -10,11 +13,16 @@ import { type Project, ProjectFileSchema, ProjectSchema } from "../../proto/gen/
 import type { Reaches, ReadFile } from "./reaches.ts";
 import type { ComposeInput, ImageBuild, LocalMount } from "./types.ts";
 
-/** Maximum size of the files in a project, bytes, which leaves room for their paths. The largest are left out. */
+/**
+ * Maximum total size of a stored project's files, in bytes. Leaves space for the paths. Beyond the limit, the
+ * largest files are omitted.
+ */
 const MAX_DATA_BYTES = 0.75 * MAX_PROJECT_BYTES;
 
 interface Parts {
-  /** Absolute path of the project, and the paths of its Compose files from the working directory. */
+  /**
+   * Absolute path of the project directory. `files` are the Compose files, relative to the working directory.
+   */
   folder: string;
   files: readonly string[];
   reaches: Reaches;
@@ -23,7 +31,10 @@ interface Parts {
   builds: readonly ImageBuild[];
 }
 
-/** Returns the project of an application that was read with this input. */
+/**
+ * Returns the project files and command-line arguments that the cluster stores for the application read from
+ * `input`.
+ */
 export function keptProject(input: ComposeInput, parts: Parts): Project {
   const { folder, reaches, builds } = parts;
   const { environment } = input;
@@ -61,7 +72,10 @@ function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): v
   }
 }
 
-/** Adds the mounted paths by reference, because the cluster has their files already. */
+/**
+ * Adds the bind-mounted paths to the stored project as references, because the cluster already has their
+ * contents.
+ */
 function addMounts(project: Project, { services, localMounts }: Parts): void {
   const mounts = localMounts.map((mount) => {
     const { mounts, files } = services.find(({ name }) => name === mount.service)!.template!;
@@ -89,6 +103,6 @@ function isFile(path: string): boolean {
   try {
     return Deno.statSync(path).isFile;
   } catch {
-    return false; // a folder that is absent, or whose volume is away
+    return false; // a directory that is missing, or whose volume is unavailable
   }
 }

@@ -1,6 +1,6 @@
 import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
 
-/** Maximum size of a Compose file or variable file, bytes. A larger one is refused. */
+/** Maximum size of a Compose file or variable file, in bytes. Larger files are rejected. */
 export const MAX_FILE_BYTES = 262_144;
 /** Maximum number of values in a Compose file, counted after YAML aliases are expanded. Beyond the limit, the file is refused. */
 export const MAX_VALUES = 50_000;
@@ -16,8 +16,9 @@ export const MAX_FILES = 100;
 /** Maximum length of a chain of `extends` references. Beyond the limit, the file is refused. */
 export const MAX_EXTENSIONS = 32;
 /**
- * Maximum size of a file or folder archive that is sent with an application, bytes. The agents store it in a record, whose size
- * is limited. A larger secret or config is refused, and a larger read-only path is sent as an image.
+ * Maximum size of a file or directory archive that is sent with an application, in bytes. The agents store
+ * each in a record, and records have a size limit. A larger secret or config is rejected. A larger read-only
+ * bind mount is sent as an image.
  */
 export const MAX_CONTENT_BYTES = MAX_VALUE_BYTES - 4_096;
 /**

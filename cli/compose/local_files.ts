@@ -1,6 +1,6 @@
-/** Looks at files of this machine without reading them. project_path.ts reads them. */
+/** Inspects the metadata of local files. File contents are read only through project_path.ts. */
 
-/** Returns the metadata of a file or folder; undefined if it does not exist. */
+/** Returns the metadata of a file or directory, or undefined if it does not exist. */
 export function statOf(path: string): Deno.FileInfo | undefined {
   try {
     return Deno.statSync(path);
@@ -15,7 +15,7 @@ export function isLink(path: string): boolean {
   try {
     return Deno.lstatSync(path).isSymlink;
   } catch {
-    return false; // whoever opens the path reports the error
+    return false; // the error is reported later, when the path is opened
   }
 }
 

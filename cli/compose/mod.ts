@@ -1,7 +1,8 @@
 /**
- * Reads Compose files into the `Application` that `deploy` sends; the agents know nothing of Compose.
- * model/ finds, interpolates and merges the files into a tree of values with positions (value.ts), and service/ converts each service.
- * What the files use outside their project is collected in reaches.ts, for the user's consent.
+ * Converts Compose files to the `Application` that `deploy` sends; the agents know nothing about Compose.
+ * model/ finds, interpolates and merges the files into a tree of values with source positions (value.ts), and
+ * service/ converts each service. reaches.ts collects everything that the files access outside the project,
+ * so that the user can be asked for consent.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -144,7 +145,10 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   };
 }
 
-/** Reads only the names in the Compose files, of all profiles. Throws like {@linkcode readApplication}. */
+/**
+ * Reads only the project and service names from the Compose files, including services of inactive profiles.
+ * Throws like {@linkcode readApplication}.
+ */
 export function readOutline(input: ComposeInput): ProjectOutline {
   const { model, name, isNamedByFiles, reaches, variables } = readModel(input);
   const sections = [...entriesOf(entryOf(model, "services"))];
@@ -244,7 +248,10 @@ function orphanSetting(variables: Project["variables"]): ComposeApplication["orp
   if (isSet("COMPOSE_REMOVE_ORPHANS")) return "remove";
 }
 
-/** Keys of a service for which Docker Compose takes an empty text, such as that of `${PLATFORM:-}`, as not given. */
+/**
+ * Service keys for which Docker Compose treats an empty string, such as the result of `${PLATFORM:-}`, as
+ * unset.
+ */
 const OPTIONAL_TEXTS = new Set(
   ("cgroup_parent container_name cpuset dns domainname hostname image ipc isolation mac_address network_mode pid platform " +
     "restart runtime stop_signal user userns_mode uts working_dir").split(" "),
@@ -258,7 +265,10 @@ function withoutEmptyTexts(section: Value): Value {
   return { ...section, entries: new Map(entries) };
 }
 
-/** Gives the services with `build` the names of their application's own images, and also the services that use one of these images. */
+/**
+ * Points each service with a `build` section at the image name that the cluster uses for that build. Services
+ * that reuse such a service's `image` get the same name.
+ */
 function useBuiltImages(services: readonly ReadService[], application: string): void {
   const nameOf = ({ service }: ReadService) => parseImageName(service.template!.imageRef)?.name;
   const building = services.filter(({ section }) => entryOf(section, "build") !== undefined);

@@ -5,12 +5,15 @@ import { positionOf, type Value } from "./value.ts";
 /** Maximum length of a note about a value. */
 const MAX_LENGTH = 1_000;
 
-/** What a note says about a value. If a plain text repeats, it is printed once, after the keys of all its values. */
+/**
+ * The text of a note about a value. If several values have the same plain string as their note, it is printed
+ * once, after a list of their keys.
+ */
 export type Wording = string | Merging & Pick<Note, "text">;
 
 /**
- * Collects the notes about an application, without duplicates. Each method adds one of the {@linkcode NoteKind} with its name, and puts
- * the file, line, column and key of the value before it.
+ * Collects the notes about an application, without duplicates. There is one method per {@linkcode NoteKind}.
+ * Each prefixes the note with the value's file, line, column and key.
  */
 export class Notes {
   readonly #notes = new Map<string, Note>();
@@ -40,7 +43,7 @@ export class Notes {
     this.#notes.set(note.text, note);
   }
 
-  /** Removes a note that a later step has made untrue, if there is one. */
+  /** Removes a note that no longer applies. Does nothing if there is no such note. */
   withdraw(value: Value, text: string): void {
     this.#notes.delete(lineOf(value, text));
   }

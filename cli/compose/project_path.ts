@@ -1,6 +1,7 @@
 /**
- * The only way to read the files of a project. A workload may change these files while a command runs, so a path is resolved once by
- * {@linkcode resolvePath}, consent is about that result, and {@linkcode openPath} opens exactly that result or fails.
+ * All project files are read through this module. A workload may change the files while a command runs, so
+ * {@linkcode resolvePath} resolves each path only once. The user consents to that result, and {@linkcode
+ * openPath} opens exactly that result or fails.
  */
 
 import { Buffer } from "node:buffer";
@@ -12,17 +13,17 @@ import { isLink } from "./local_files.ts";
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
 const CHUNK_BYTES = 65_536;
-/** Matches the paths of device files that the system has made, such as /dev/null. */
+/** Matches device files that belong to the operating system, such as /dev/null. */
 const SYSTEM_DEVICE = /^\/(dev\/(?!shm\/)|proc\/self\/fd\/)/;
 const [EPERM, ENOSYS, ELOOP] = [1, 38, 40];
 
-/** A path of this machine, and where it led when the command looked at it. */
+/** A local path, with the target that it had when the command resolved it. */
 export interface ResolvedPath {
-  /** Absolute. */
+  /** The absolute path, before symbolic links are resolved. */
   readonly path: string;
-  /** Without symbolic links. Its end may be missing. */
+  /** The path with all symbolic links resolved. The last components may not exist. */
   readonly realPath: string;
-  /** The real locations of the symbolic links on the way, which tell who can have made them. */
+  /** Locations of the symbolic links that were followed. They show who could have created the links. */
   readonly links: readonly string[];
   /** Set for a pipe that the user has passed to the command, such as /dev/stdin. */
   readonly isStream?: boolean;
@@ -35,7 +36,8 @@ export function resolvePath(path: string): ResolvedPath {
   let reached = "/";
   while (names.length > 0) {
     reached = join(reached, names.shift()!);
-    // The kernel does not follow the links in /proc by their text, and the files there differ between processes.
+    // Links in /proc do not simply lead to the path that readlink reports, and the files there differ between
+    // processes.
     if (isWithin(reached, "/proc")) {
       throw new Error("it leads into /proc, which may expose HYPERCORE_* variables, such as the API token");
     }
@@ -48,7 +50,10 @@ export function resolvePath(path: string): ResolvedPath {
   return { path, realPath: reached, links };
 }
 
-/** Opens a resolved path, and follows no symbolic link. Throws an Error if a link has appeared in the path, and like `Deno.open`. */
+/**
+ * Opens a resolved path without following symbolic links. Throws if part of the path has become a link since
+ * it was resolved, and for the same reasons as `Deno.open`.
+ */
 export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" | "isStream">): OpenedPath {
   if (isStream) return new OpenedPath(realPath);
   if (Deno.build.os !== "linux") return openUnpinned(realPath);
@@ -58,12 +63,15 @@ export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" |
     if (!(error instanceof PathError)) throw error;
     if (error.errno === ENOSYS || error.errno === EPERM) return openUnpinned(realPath);
     if (error.errno === ELOOP) throw replacedByLink(realPath);
-    Deno.lstatSync(realPath); // throws the usual class of error
+    Deno.lstatSync(realPath); // throws the matching Deno error class, such as NotFound
     throw error;
   }
 }
 
-/** For systems without openat2(2). The agent needs that call, so no workloads run there. */
+/**
+ * Fallback for systems without openat2(2). A racy check is enough there: the agent requires that system call,
+ * so no workloads can run on such a system.
+ */
 function openUnpinned(realPath: string): OpenedPath {
   if (resolvePath(realPath).links.length > 0) throw replacedByLink(realPath);
   return new OpenedPath(realPath);
@@ -73,12 +81,15 @@ function replacedByLink(path: string): Error {
   return new Error(`a part of ${path} has just been replaced by a symbolic link; run the command again`);
 }
 
-/** A file or directory that stays the same, whatever happens to its path, until it is disposed. */
+/**
+ * A handle that refers to the same file or directory until it is disposed, even if the path is renamed or
+ * replaced.
+ */
 class OpenedPath implements Disposable {
   readonly stat: Deno.FileInfo;
-  /** The path under which other programs of this user reach the file. */
+  /** A path through which other processes of the same user can open the file. */
   readonly path: string;
-  /** The same for this process. */
+  /** A path through which this process can open the file. */
   readonly #ownPath: string;
 
   constructor(private readonly realPath: string, readonly descriptor?: ForeignFile) {
@@ -120,7 +131,11 @@ class OpenedPath implements Disposable {
     this.descriptor?.[Symbol.dispose]();
   }
 
-  /** A workload without a user namespace can create a device file for any device of the node, which it cannot open itself. */
+  /**
+   * Opens the file for reading. Rejects device files outside /dev, because a workload without a user
+   * namespace can create a device file for any of the node's devices, even though it cannot open the file
+   * itself.
+   */
   #open(): Deno.FsFile {
     const { isBlockDevice, isCharDevice } = this.stat;
     if ((isBlockDevice || isCharDevice) && !SYSTEM_DEVICE.test(this.realPath)) {
@@ -130,5 +145,5 @@ class OpenedPath implements Disposable {
   }
 }
 
-// Only the type, so that no other module can construct one.
+// Exports only the type, so that other modules cannot construct an `OpenedPath`.
 export type { OpenedPath };

@@ -8,49 +8,63 @@ import { fileProblem, isLink, statOf } from "./local_files.ts";
 import { openPath, type ResolvedPath, resolvePath } from "./project_path.ts";
 import type { CoveredFolder, Reach } from "./types.ts";
 
-/** Matches the paths by which a shell passes a pipe. */
+/** Matches the paths through which a shell passes a pipe, such as /dev/stdin and /dev/fd/63. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
-/** Matches the folders of those paths. */
+/** Matches the directories that list open file descriptors: /dev/fd and /proc/self/fd. */
 const STREAM_FOLDER = /^\/(dev|proc\/self)\/fd$/;
-/** Mode bit of folders in which all users keep files, such as /tmp. */
+/** The sticky bit, which marks directories that all users share, such as /tmp. */
 const STICKY = 0o1000;
 
-/** A file that was read for an application. It has `access` if services see its owner. */
+/**
+ * A file that was read for an application. `access` is set if the file's owner and permissions are visible to
+ * services.
+ */
 export interface ReadFile {
   data: Uint8Array;
   stat: Deno.FileInfo;
   access?: FileAccess;
 }
 
-/** Collects what the Compose files reach outside the project or the application, without duplicates. */
+/**
+ * Collects everything that the Compose files access outside the project or application, so that the user can
+ * be asked for consent. Each such access is a `Reach`.
+ */
 export class Reaches {
   readonly #reaches = new Map<string, Reach>();
   readonly #given: string;
   readonly #isProject: boolean;
-  /** Real path of the project's folder. */
+  /** Path of the project directory, with symbolic links resolved. */
   readonly folder: string;
-  /** The files that were read, except mounted ones, by their absolute paths. */
+  /** The files that were read, by absolute path. Excludes bind-mounted files. */
   readonly readFiles = new Map<string, ReadFile>();
-  /** The files and folders whose content decides what is deployed, by their absolute paths. Each is resolved only once. */
+  /**
+   * The files and directories whose contents determine what is deployed, by absolute path. Each path is
+   * resolved only once.
+   */
   readonly sourcePaths = new Map<string, ResolvedPath>();
   readonly covered: readonly CoveredFolder[];
 
-  /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
+  /** Takes the absolute path of the project directory. `home` is the user's home directory. */
   constructor(folder: string, { home, covered }: { home?: string; covered: readonly CoveredFolder[] }) {
     this.covered = covered;
     this.#given = folder;
     const resolved = STREAM_FOLDER.test(folder) ? undefined : this.source(folder);
     this.folder = resolved?.realPath ?? folder;
-    // A link on the way decides which files count as the project's, so consent must know of it.
+    // Keep the project path as a source only if it contains a symbolic link. Such a link decides which files
+    // belong to the project, so the consent check must see it.
     if (resolved?.links.length === 0) this.sourcePaths.delete(folder);
-    // A Compose file that was downloaded to such a folder does not own the files around it.
+    // A Compose file that was downloaded to a shared directory, such as /tmp or the home directory, does not
+    // own the files around it.
     const isShared = /^\/($|(dev|proc)(\/|$))/.test(this.folder) ||
       ((statOf(this.folder)?.mode ?? 0) & STICKY) !== 0 ||
       (home !== undefined && isWithin(realPath(resolve(home)), this.folder));
     this.#isProject = !isShared;
   }
 
-  /** Reports whether an absolute path leads into the project's folder. A home directory or /tmp is no project. */
+  /**
+   * Whether an absolute path resolves to somewhere inside the project directory. A home directory or /tmp
+   * never counts as a project directory.
+   */
   isInProject(path: string): boolean {
     try {
       return this.#isProject && isWithin(resolvePath(path).realPath, this.folder);
@@ -59,7 +73,7 @@ export class Reaches {
     }
   }
 
-  /** Adds a reach. `user` is the key of the Compose file, or the file, that causes it. */
+  /** Records an access that needs consent. `user` is the Compose key or the file that causes the access. */
   add(kind: Reach["kind"], name: string, user: string): void {
     const key = `${kind} ${name}`;
     const reach = this.#reaches.get(key) ?? { kind, name, usedBy: [] };
@@ -68,8 +82,8 @@ export class Reaches {
   }
 
   /**
-   * Resolves the absolute path of a file or folder whose content, or absence, decides what is deployed. Throws {@linkcode UsageError}
-   * like {@linkcode resolvePath}.
+   * Resolves and records the absolute path of a file or directory whose content, or absence, determines what
+   * is deployed. Throws {@linkcode UsageError} if {@linkcode resolvePath} fails.
    */
   source(path: string): ResolvedPath {
     try {
@@ -81,7 +95,10 @@ export class Reaches {
     }
   }
 
-  /** Like {@linkcode source}, and adds a reach if the path leads outside the project, also by symbolic links. Returns the path. */
+  /**
+   * Like {@linkcode source}, but also requires consent if the path leads outside the project, directly or
+   * through symbolic links. Returns the path.
+   */
   file(path: string, user: string): string {
     if (path === "/dev/stdin") this.#addStream(path);
     const { realPath } = this.source(path);
@@ -89,7 +106,10 @@ export class Reaches {
     return path;
   }
 
-  /** Like {@linkcode file}, for a path that the user has chosen. It is added only if the project may have made it a link. */
+  /**
+   * Like {@linkcode file}, for a path that the user chose. Requires consent only if the project could have
+   * redirected the path with a symbolic link.
+   */
   chosenFile(path: string, user: string): void {
     if (STREAM.test(path)) return this.#addStream(path);
     const { links } = this.source(path);
@@ -106,7 +126,10 @@ export class Reaches {
     return this.readFiles.get(path)!;
   }
 
-  /** Like {@linkcode read}, for a Compose file or variable file. Throws {@linkcode UsageError} with the path `shown`. */
+  /**
+   * Like {@linkcode read}, for a Compose file or variable file. Throws {@linkcode UsageError}, in which the
+   * file is called `shown`.
+   */
   readText(path: string, shown: string): string {
     try {
       const { data } = this.read(path, MAX_FILE_BYTES);
@@ -135,6 +158,6 @@ export function realPath(path: string): string {
   try {
     return Deno.realPathSync(path);
   } catch {
-    return join(realPath(dirname(path)), basename(path)); // whoever opens the path reports the error
+    return join(realPath(dirname(path)), basename(path)); // the error is reported later, when the path is opened
   }
 }

@@ -12,7 +12,10 @@ import { entriesOf, entryOf, isNull, itemsOf, plain, textOf, textsOf, type Value
 
 type Section = Record<string, unknown>;
 
-/** The content of a Compose file. Its texts are final: `$` must be doubled to write them. */
+/**
+ * The content of a resolved Compose file. The strings are already interpolated, so `$` must be doubled when
+ * writing them.
+ */
 export type ResolvedFile =
   & { name: string; services: Record<string, Section> }
   & Partial<Record<Kind, Record<string, Section>>>;
@@ -21,8 +24,8 @@ const KINDS = ["networks", "volumes", "secrets", "configs"] as const;
 type Kind = typeof KINDS[number];
 
 /**
- * Returns the file with these services, which were read from the same input, and with the definitions that they use. Also returns the
- * profiles of all services.
+ * Returns a resolved Compose file with the given services and the top-level definitions that they use. The
+ * services must have been read from the same `input`. Also returns the profiles of all services.
  */
 export function readResolvedFile(
   input: ComposeInput,

@@ -21,7 +21,7 @@ export function defaultFiles(cwd: string): string[] {
   }
 }
 
-/** Returns the path of the first of these files that a folder has. */
+/** Returns the path of the first file in `names` that exists in the directory. */
 export function existing(folder: string, names: readonly string[]): string | undefined {
   return names.map((name) => resolve(folder, name)).find((path) => statOf(path)?.isFile);
 }

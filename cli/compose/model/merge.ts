@@ -13,8 +13,9 @@ import {
 import { targetOf } from "../volume_syntax.ts";
 
 /**
- * Key patterns of values that are never merged: a later file replaces them as a whole, also by an empty value. For example, an
- * empty `command` selects that of the image, and an environment variable without a value gets that of the user's environment.
+ * Key patterns of values that are never merged: a later file replaces the whole value, even with an empty
+ * one. For example, an empty `command` selects the image's command, and an environment variable without a
+ * value is taken from the user's environment.
  */
 const REPLACED: ReadonlySet<string> = new Set([
   "services.*.build.args.*",

@@ -30,15 +30,15 @@ import { readVariables } from "./project_files.ts";
 import type { Reaches } from "../reaches.ts";
 import { parseYaml } from "./yaml_file.ts";
 
-/** Compose files to merge, with the folder and the variables that they use. */
+/** Compose files to merge, with their base directory and variables. */
 interface FileSet {
   files: readonly string[];
-  /** Absolute path of the folder against which relative paths in these files are resolved. */
+  /** Absolute path of the directory against which relative paths in the Compose files are resolved. */
   folder: string;
   variables: Variables;
   /**
-   * Reference to these files in another Compose file, such as an entry of `include`. Errors report its position. Absent for files
-   * that the user selected.
+   * The entry of another Compose file, such as an `include`, that refers to this file set. Errors report that
+   * entry's position. Absent for files that the user selected.
    */
   value?: Value;
 }
@@ -47,7 +47,7 @@ interface FileSet {
 export class ModelReader {
   #files = 0;
   #expandedLength = 0;
-  /** Files of `include` that are being read, to detect cycles. */
+  /** Stack of the included files that are currently being read, to detect cycles. */
   readonly #including: string[] = [];
   /** Cache of the parsed files that `extends` references. The keys are the variables used for interpolation and the file's path. */
   readonly #extendedFiles = new Map<FileSet["variables"], Map<string, Mapping>>();
@@ -204,7 +204,7 @@ export class ModelReader {
     const given = isLong ? entryOf(include, "project_directory") : undefined;
     const own = given === undefined ? dirname(files[0]) : resolve(folder, textOf(given));
     const envFiles = isLong ? entryOf(include, "env_file") : undefined;
-    if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // also if it is missing
+    if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // recorded even if the file is missing
     const envPaths = envFiles !== undefined
       ? textsOf(envFiles).map((path) => resolve(folder, path))
       : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);

@@ -8,7 +8,7 @@ import { isLink, statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
 
-/** The Compose files of an application with their folder and variables. */
+/** The Compose files of an application, with the project directory and variables. */
 export interface ProjectFiles {
   files: readonly string[];
   /** Absolute path of the project directory, against which relative paths are resolved. */
@@ -16,7 +16,10 @@ export interface ProjectFiles {
   /** Variables from `.env` or the files of `--env-file`, overridden by the environment of this process. */
   variables: Variables;
   reaches: Reaches;
-  /** Name of the folder that the user has selected. Unlike `folder`, it does not depend on a variable file. */
+  /**
+   * Project name derived from the directory that the user selected. Variable files can change the project
+   * directory, but not this name.
+   */
   defaultName: string;
 }
 
@@ -45,11 +48,13 @@ export function findProjectFiles(
     home: environment.HOME || undefined,
     covered: coveredFolders(),
   });
-  // Whoever can delete the Compose file in the starting directory chooses that of a parent directory.
+  // Record the missing Compose file as a source: anyone who can delete it makes the search fall back to a
+  // parent directory's file.
   if (files.length === 0 && folderOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
-  // Whoever can delete the target of this link chooses the defaults of the variables.
+  // If `.env` is a symbolic link, record it as a source: anyone who can delete the target resets the
+  // variables to their defaults.
   const variableFile = resolve(folderOf(found), ".env");
   if (envFiles.length === 0 && isLink(variableFile)) reaches.source(variableFile);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
@@ -108,8 +113,9 @@ export function readVariables(
 const MAX_NAME_LENGTH = 40;
 
 /**
- * Validates the name of an application. Converts each run of underscores and hyphens to one hyphen, because host names cannot contain
- * underscores, and those of services have `--` after the application's name.
+ * Validates the name of an application. Collapses each run of underscores and hyphens to one hyphen, because
+ * host names cannot contain underscores, and service host names use `--` as the separator after the
+ * application's name.
  */
 export function parseApplicationName(text: string): string {
   const name = text.replace(/[_-]+/g, "-");
@@ -121,14 +127,20 @@ export function parseApplicationName(text: string): string {
   );
 }
 
-/** Derives an application's name from the name of a folder; empty if no valid characters remain. A covered folder keeps its application at any path. */
+/**
+ * Derives an application name from a directory name. The result is empty if no valid characters remain. For a
+ * managed directory, returns the application that owns it, whatever the path.
+ */
 export function nameOfFolder(folder: string): string {
   const covered = coveredFolders().find(({ path }) => path === folder);
   if (covered !== undefined) return covered.application;
   return normalizedName(normalizedName(basename(folder)).slice(0, MAX_NAME_LENGTH));
 }
 
-/** Returns a text in lower case and without what an application's name cannot have, as Compose does with `name` and folders. */
+/**
+ * Converts text to lower case and removes the characters that are invalid in an application name, as Compose
+ * does for `name` and directory names.
+ */
 export function normalizedName(text: string): string {
   return text.toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").replace(/^-|-$/g, "");
 }

@@ -4,14 +4,16 @@ import { printable } from "../../output/mod.ts";
 import type { Reaches } from "../reaches.ts";
 import type { Value } from "../value.ts";
 
-/** Variables of the environment that only tell where the project is. */
+/** Environment variables that only identify the project, and so can be used without the user's consent. */
 const OF_PROJECT = ["PWD", "COMPOSE_PROJECT_NAME"];
 
-/** The user's environment, and the records of how the Compose files use it. */
+/** The user's environment variables, with a record of how the Compose files use them. */
 export interface UserEnvironment {
   values: ReadonlyMap<string, string>;
   reaches: Reaches;
-  /** Names of Hypercore's own variables that were asked for. */
+  /**
+   * Names of Hypercore's own variables that the Compose files referred to. Their values are never revealed.
+   */
   withheld: Set<string>;
   /** Set once a file has used `~` or `${HOME}`. */
   usesHome?: boolean;
@@ -28,8 +30,8 @@ export class Variables {
   }
 
   /**
-   * Returns the value of a variable for `user`, a key or a file. Records it as a reach if the value is from the user's environment.
-   * Hypercore's own variables are never set.
+   * Returns the value of a variable. `user` is the Compose key or file that refers to it. A value from the
+   * user's environment is recorded as needing consent. Hypercore's own variables always read as unset.
    */
   get(name: string, user: string): string | undefined {
     const { values, reaches, withheld } = this.#environment;
@@ -47,7 +49,10 @@ export class Variables {
     return this.#values.get(name);
   }
 
-  /** Returns the absolute path of a file or directory that `value` names. As in Compose, it may begin with `~`. */
+  /**
+   * Resolves a path from a Compose file against the base directory of `value`. As in Compose, the path may
+   * begin with `~`.
+   */
   localPath(path: string, value: Pick<Value, "source">): string {
     const expanded = path.replace(/^~(?=\/|$)/, () => {
       this.#environment.usesHome = true;
@@ -56,12 +61,12 @@ export class Variables {
     return resolve(value.source.folder, expanded);
   }
 
-  /** The home directory, if the files have used it. */
+  /** The user's home directory, if a Compose file has referred to `~` or `${HOME}`. */
   get usedHome(): string | undefined {
     return this.#environment.usesHome ? this.#environment.values.get("HOME") : undefined;
   }
 
-  /** Returns these variables, with `defaults` for those that are not set. */
+  /** Returns a copy in which unset variables take their values from `defaults`. */
   withDefaults(defaults: ReadonlyMap<string, string>): Variables {
     return new Variables(this.#environment, new Map([...defaults, ...this.#values]));
   }
@@ -86,12 +91,13 @@ const ESCAPES: Readonly<Record<string, string>> = {
 };
 
 /**
- * Parses a variable file such as `.env` as Docker Compose does. Supports `KEY=value` lines, comments, `export`, and quoted values
- * that may span lines.
+ * Parses a variable file such as `.env` as Docker Compose does. Supports `KEY=value` lines, comments,
+ * `export`, and quoted values that may span lines.
  *
- * - Variables in values are interpolated, except in single quotes. `lookup` takes precedence over variables from earlier lines,
- *   and these over `before`, the variables of earlier files.
- * - A `KEY` without a value takes its value from `lookup`. So do the variables of Hypercore, whatever the file says.
+ * - Variables in values are interpolated, except in single quotes. They are searched in `lookup`, then in
+ *   earlier lines, then in `before`, the variables of earlier files.
+ * - A `KEY` without a value takes its value from `lookup`. So do Hypercore's own variables, whatever the file
+ *   says.
  *
  * Throws an Error whose message begins with the line number.
  */
