@@ -3,15 +3,21 @@ import { ignoreMissing, writeAtomically } from "./lib/files.ts";
 import { isWithin } from "./volumes/names.ts";
 import { fileIdOf, type WritablePath, WriteHistory } from "./write_history.ts";
 
-/** What a container can share with its node, besides paths and devices. */
+/** The host privileges that a container can request, in addition to host paths and devices. */
 export const HOST_PRIVILEGES = ["host-network", "host-pid", "privileged"] as const;
 export type HostPrivilege = typeof HOST_PRIVILEGES[number];
 
-/** A folder of the node with everything in it, or a file. With the access `suid`, containers may also leave setuid files there. */
+/**
+ * A host file, or a host directory with all its content, that containers may mount. With the access `suid`,
+ * containers may also create setuid files in the directory.
+ */
 export interface AllowedPath {
   path: string;
   access: "ro" | "rw" | "suid";
-  /** Set if only another application may mount it. That gives no access, but its workloads can make links there. */
+  /**
+   * Set if the path is allowed only for a different application. Such an entry grants no access, but the
+   * other application's workloads can create symbolic links in the path.
+   */
   isForeign?: boolean;
 }
 
@@ -22,17 +28,22 @@ export interface AllowlistOptions {
   allowedDevices?: readonly string[];
 }
 
-/** Name of the file with the entries, in the data directory. */
+/** Name of the allowlist's file in the data directory. */
 export const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";
-/** Matches an entry that allows nothing: a folder from which root deploys. Release 0.4.0 added `written-` if services could change what root reads there. */
+/**
+ * Matches an allowlist entry that grants nothing, and only marks a project directory from which root deploys.
+ * Release 0.4.0 added the prefix `written-` if services could modify the files that root reads from that
+ * directory.
+ */
 const PROJECT = /^(?:written-)?project:(\/.*)$/;
 
 /**
- * What workloads may use of this node. The entries are lines of a file in the data directory, which is read at each check, so a change
- * needs no restart. No call of the API changes it; see docs/explanations/security.md.
+ * The host paths, devices, ports and privileges that workloads may use on this node. The entries are the
+ * lines of a file in the data directory. The file is read at each check, so a change needs no restart. The
+ * API cannot change the allowlist; see docs/explanations/security.md.
  */
 export class Allowlist {
   readonly #file: string;
@@ -45,32 +56,41 @@ export class Allowlist {
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 
-  /** Returns those of the privileges that this node does not allow. */
+  /** Returns the requested privileges that this node does not allow. */
   refused(privileges: readonly HostPrivilege[]): HostPrivilege[] {
     return privileges.filter((each) => !this.#entries().includes(each));
   }
 
-  /** Reports whether Docker and other programs may make bind mounts of the covered folders. */
+  /** Returns whether Docker and other programs may create bind mounts of managed directories. */
   allowsDockerMounts(): boolean {
     return this.#entries().includes(DOCKER_MOUNTS);
   }
 
-  /** Returns the TCP and UDP ports of this node that its workloads may reach. */
+  /** Returns the host's TCP and UDP ports that workloads may connect to. */
   ports(): number[] {
     return this.#entries().flatMap((entry) => allowedPort(entry) ?? []);
   }
 
-  /** Returns the allowed paths as they apply to the workloads of an application, or to those of none. */
+  /**
+   * Returns the allowed host paths for the workloads of `application`. Without an application, returns the
+   * paths for standalone workloads.
+   */
   paths(application?: string): AllowedPath[] {
     return pathsFor(application, this.#entries());
   }
 
-  /** Returns paths of devices, directories of devices, and names or kinds of the Container Device Interface. */
+  /**
+   * Returns the allowed devices. Each is a device path, a directory of devices, or a Container Device
+   * Interface (CDI) name or kind.
+   */
   devices(): string[] {
     return this.#entries().flatMap((entry) => entry.startsWith(DEVICE) ? entry.slice(DEVICE.length) : []);
   }
 
-  /** Returns the entries of the file, and those that the agent had as flags at its last start. */
+  /**
+   * Returns the entries in the allowlist file, and the entries that were passed as flags when the agent last
+   * started.
+   */
   list(): { stored: string[]; flags: string[] } {
     return { stored: readLines(this.#file), flags: readLines(`${this.#file}-by-flags`) };
   }
@@ -80,7 +100,10 @@ export class Allowlist {
     return pathsFor(application, Object.values(this.list()).flat());
   }
 
-  /** Returns the paths that the entries let any workload write. {@linkcode WriteHistory} has those of removed entries. */
+  /**
+   * Returns the host paths that the current entries make writable for at least one workload. The paths of
+   * removed entries are in {@linkcode WriteHistory}.
+   */
   writablePaths(): WritablePath[] {
     return writableBy(Object.values(this.list()).flat());
   }
@@ -92,12 +115,15 @@ export class Allowlist {
     await writeLines(`${this.#file}-by-flags`, this.#flags);
   }
 
-  /** Stores results of {@linkcode parseAllowance}. An entry replaces an earlier one for the same path and application. */
+  /**
+   * Adds entries, which must be results of {@linkcode parseAllowance}. An entry replaces an earlier entry for
+   * the same path and application.
+   */
   add(entries: readonly string[]): Promise<void> {
     return this.#replace(entries, entries);
   }
 
-  /** Removes entries; those of paths whatever their access is. */
+  /** Removes entries. An entry for a path is removed regardless of its access mode. */
   remove(entries: readonly string[]): Promise<void> {
     return this.#replace(entries, []);
   }
@@ -119,7 +145,11 @@ export class Allowlist {
   }
 }
 
-/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER`, `[written-]project:/PATH`, `docker-mounts` or a privilege. Throws an Error with the reason. */
+/**
+ * Parses an allowlist entry and returns its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`,
+ * `port:NUMBER`, `[written-]project:/PATH`, `docker-mounts` or a privilege. Throws an Error with the reason
+ * if the entry is invalid.
+ */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
   const { application, what } = splitEntry(text);
@@ -134,18 +164,25 @@ export function parseAllowance(text: string): string {
   );
 }
 
-/** Limits the entry of a path to an application. Returns it unchanged without one. */
+/**
+ * Restricts the path entry `what` to one application. Returns the entry unchanged if there is no application.
+ */
 export function entryFor(application: string | undefined, what: string): string {
   return application ? `app:${application}:${what}` : what;
 }
 
-/** Reverses {@linkcode entryFor}. */
+/**
+ * Splits an entry into the application that it is restricted to, if any, and the rest. The inverse of
+ * {@linkcode entryFor}.
+ */
 export function splitEntry(entry: string): { application?: string; what: string } {
   const [, application, what = entry] = /^app:([a-z0-9][a-z0-9-]{0,62}):(\/.*)$/.exec(entry) ?? [];
   return { application, what };
 }
 
-/** Returns the path that an entry allows all workloads; undefined for other entries. */
+/**
+ * Parses an entry that allows a host path for all workloads. Returns undefined for other kinds of entries.
+ */
 export function allowedPath(entry: string): AllowedPath | undefined {
   const [, path, access = "rw"] = /^(\/.*?)(?::(ro|rw|suid))?$/.exec(entry) ?? [];
   if (path === undefined) return undefined;
@@ -154,21 +191,25 @@ export function allowedPath(entry: string): AllowedPath | undefined {
 
 /** Returns the entry that allows a path. */
 export function pathEntry({ path, access }: AllowedPath): string {
-  // Without its access, a folder named "a:ro" would be read as the folder "a".
+  // The default suffix `:rw` is omitted, unless the path looks like it has a suffix: a directory named "a:ro"
+  // would be parsed as "a".
   return access === "rw" && !/:(ro|rw|suid)$/.test(path) ? path : `${path}:${access}`;
 }
 
-/** Returns the entry that marks a folder as a project. */
+/** Returns the allowlist entry that marks a directory as a project directory. */
 export function projectEntry(folder: string): string {
   return `project:${folder}`;
 }
 
-/** Returns the folder of a {@linkcode projectEntry}; undefined for other entries. */
+/** Returns the directory that a {@linkcode projectEntry} names, or undefined for other kinds of entries. */
 export function projectOf(entry: string): string | undefined {
   return PROJECT.exec(entry)?.[1];
 }
 
-/** Reports whether an entry allows all workloads a path at, in or around a folder. */
+/**
+ * Returns whether an entry gives all workloads access to the directory, to a path inside it, or to one of its
+ * ancestors.
+ */
 export function opensFolder(entry: string, folder: string): boolean {
   const path = allowedPath(entry)?.path;
   return path !== undefined && (isWithin(path, folder) || isWithin(folder, path));
@@ -179,7 +220,9 @@ export function deviceEntry(name: string): string {
   return `${DEVICE}${name}`;
 }
 
-/** Returns an entry without the access to its path. */
+/**
+ * Returns an entry without its access mode, such as `:ro`, so that entries for the same path compare equal.
+ */
 export function subjectOf(entry: string): string {
   const project = projectOf(entry);
   if (project !== undefined) return projectEntry(project);
@@ -187,12 +230,18 @@ export function subjectOf(entry: string): string {
   return entryFor(application, allowedPath(what)?.path ?? what);
 }
 
-/** Returns the reason of a refusal for lack of these entries, with the way out. */
+/**
+ * Returns the error text for a request that needs these missing entries, including the command that adds
+ * them.
+ */
 export function notAllowed(...entries: string[]): string {
   return `the node does not allow it; run this on the node: ${allowCommand(...entries)}`;
 }
 
-/** Returns the shell command that adds entries. They are quoted, because root will paste what a Compose file has chosen. */
+/**
+ * Returns the shell command that adds entries to the allowlist. The entries are quoted, because they come
+ * from a Compose file and root will paste the command.
+ */
 export function allowCommand(...entries: string[]): string {
   const words = entries.map((each) =>
     /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
@@ -202,7 +251,8 @@ export function allowCommand(...entries: string[]): string {
 
 function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
   const projects = entries.flatMap((entry) => projectOf(entry) ?? []);
-  // Commands refuse such an entry, but it can be a later flag of the agent.
+  // Ignore entries that open a project directory to all workloads. The CLI rejects such entries, but one can
+  // still come from an agent flag that was added later.
   const valid = entries.filter((entry) => !projects.some((folder) => opensFolder(entry, folder)));
   return valid.map(splitEntry).flatMap(({ application = user, what }) => {
     const path = allowedPath(what);
@@ -212,7 +262,8 @@ function pathsFor(user: string | undefined, entries: readonly string[]): Allowed
 
 function writableBy(entries: readonly string[]): WritablePath[] {
   return entries.flatMap((entry) => {
-    // Services have mounted some part of such a project, but the entry does not say which.
+    // A `written-` entry means that services have mounted some part of the project directory for writing, but
+    // it does not say which part.
     if (entry.startsWith("written-")) {
       return [true, false].map((hasUnknownWriters) => ({
         path: projectOf(entry)!,

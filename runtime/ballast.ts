@@ -6,28 +6,38 @@ import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
 import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 
-/** Name of the large file in the data directory. */
+/** Name of the large ballast file in the data directory. */
 export const LARGE_FILE = "reserve";
-/** Maximum size of the large file, bytes. The rest of the reserve is only watched. */
+/**
+ * Maximum size of the large ballast file, in bytes. The rest of the disk reserve is monitored, but not
+ * allocated.
+ */
 export const MAX_LARGE_BYTES = 268_435_456;
-/** Name of the directory of the small files in the data directory. */
+/** Name of the directory with the small ballast files, in the data directory. */
 export const BALLAST_DIR = "ballast";
-/** Number of small files of a complete ballast. There are many, because a disk can also run out of inodes. */
+/** Number of small files in a complete ballast. There are many, because a disk can also run out of inodes. */
 const FILES = 512;
-/** Size of each small file, bytes. On a disk below 128 MiB it is smaller, so that they take about a quarter. */
+/**
+ * Size of each small ballast file, in bytes. On a disk below 128 MiB the files are smaller, so that together
+ * they take about a quarter of the disk.
+ */
 const FILE_BYTES = 64 << 10;
 /**
- * Numbers of files that are released for each purpose, and that must remain. Routine writes leave half of the ballast, because the
- * program that has filled the disk may take each release.
+ * For each reason to free disk space: how many ballast files are deleted at a time, and how many must remain.
+ * Routine writes leave half of the ballast, because the program that filled the disk may consume all space
+ * that is freed.
  */
 const PURPOSES = {
   start: { files: 128, kept: 0 },
   removal: { files: 32, kept: 0 },
   routine: { files: 32, kept: FILES / 2 },
 };
-/** Room that the disk must have besides a complete ballast before that is restored, in files. */
+/**
+ * Free space that must remain after the ballast is restored, as a number of small ballast files. With less,
+ * the ballast is not restored.
+ */
 const MARGIN_FILES = 128;
-/** Interval between attempts to restore the ballast, milliseconds. */
+/** Interval between attempts to restore the ballast, in milliseconds. */
 const RESTORE_MS = 5_000;
 
 // From <fcntl.h> and <errno.h>.
@@ -35,10 +45,15 @@ const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [ENOSPC, EDQUOT] = [28, 122];
 
 /**
- * Files that occupy disk space, and are deleted when the node needs it; see docs/explanations/storage.md. Small ones go when the disk is
- * full and the node must write: to start, or to delete something, which containerd and the records first store. The disk counts as full
- * until they are back. One large file goes when a workload has filled the disk, so that the others can write again. Its methods log
- * errors of the file system, and do not throw them.
+ * Files that occupy disk space, and are deleted when the node needs that space; see
+ * docs/explanations/storage.md.
+ *
+ * Small files are deleted when the disk is full and the agent must write, either to start or to delete
+ * something (containerd and the record store write before they delete). The disk counts as full until the
+ * small files are restored. One large file is deleted when a workload has filled the disk, so that the other
+ * workloads can write again.
+ *
+ * The methods log file system errors instead of throwing them.
  */
 export class Ballast implements AsyncDisposable {
   readonly #dataDir: string;
@@ -47,7 +62,7 @@ export class Ballast implements AsyncDisposable {
   readonly #fileBytes: number;
   readonly #reserveBytes: number;
   readonly #lock = new Mutex();
-  /** Number of small files; they are named by the numbers below it. */
+  /** Number of small ballast files that exist. The files are named 0 to `count - 1`. */
   #count = 0;
   #lacksLargeFile = true;
   #isFull = false;
@@ -63,8 +78,9 @@ export class Ballast implements AsyncDisposable {
   }
 
   /**
-   * Creates or completes the ballast in a data directory. If the disk is full, makes room for the start of the agent. `reserve` is the
-   * fraction of the disk that workloads must leave free. The large file has that size, up to {@linkcode MAX_LARGE_BYTES}.
+   * Creates or completes the ballast in a data directory. If the disk is full, frees enough space for the
+   * agent to start. `reserve` is the fraction of the disk that workloads must leave free. The large file has
+   * the size of that reserve, up to {@linkcode MAX_LARGE_BYTES}.
    */
   static async open(dataDir: string, { reserve, log }: { reserve: number; log: Log }): Promise<Ballast> {
     const { blocks, bsize } = await statfs(dataDir);
@@ -77,7 +93,7 @@ export class Ballast implements AsyncDisposable {
     return ballast;
   }
 
-  /** Releases a part of the ballast if the disk has too little room for a purpose. */
+  /** Deletes some of the small ballast files if the disk has too little free space for `purpose`. */
   async makeRoom(purpose: keyof typeof PURPOSES): Promise<void> {
     const { files, kept } = PURPOSES[purpose];
     await this.#exclusively(async () => {
@@ -90,7 +106,10 @@ export class Ballast implements AsyncDisposable {
     });
   }
 
-  /** Releases the large file. Call it once the workloads that have filled the disk are stopped, because they would take the space. */
+  /**
+   * Deletes the large ballast file. Call this only after the workloads that filled the disk are stopped,
+   * because they would consume the freed space.
+   */
   async makeRoomForWorkloads(): Promise<void> {
     await this.#exclusively(async () => {
       this.#lacksLargeFile = true;
@@ -98,7 +117,7 @@ export class Ballast implements AsyncDisposable {
     });
   }
 
-  /** Reports whether the disk is full. Restores the ballast first, if there is room for it. */
+  /** Returns whether the disk is full. Restores the ballast first, if there is enough free space. */
   async isFull(): Promise<boolean> {
     await this.#exclusively(async () => {
       const isShort = this.#isFull || this.#count < FILES;
@@ -121,7 +140,10 @@ export class Ballast implements AsyncDisposable {
     await this.#exclusively(() => Promise.resolve());
   }
 
-  /** Runs `work` under the lock. If files are missing afterwards, schedules an attempt to restore them. */
+  /**
+   * Runs `work` under the lock. If ballast files are missing afterwards, schedules an attempt to restore
+   * them.
+   */
   async #exclusively(work: () => Promise<void>): Promise<void> {
     await this.#lock.runExclusive(work).catch((error) => {
       this.#log.warn("cannot maintain the files that reserve disk space for the agent", {
@@ -148,19 +170,19 @@ export class Ballast implements AsyncDisposable {
     }
   }
 
-  /** Reports whether the disk has room for this number of small files. */
+  /** Returns whether the disk has enough free space and inodes for this number of small ballast files. */
   async #hasRoom(files: number): Promise<boolean> {
     const disk = await statfs(this.#dataDir);
-    // File systems without a limit of inodes report none.
+    // A file system without an inode limit reports a total of zero inodes.
     if (disk.files > 0 && disk.ffree < files) return false;
     if (disk.bavail * disk.bsize >= files * this.#fileBytes) return true;
     if (disk.bfree * disk.bsize < files * this.#fileBytes) return false;
-    // Only an attempt shows how many of the remaining blocks root may use.
+    // The remaining free blocks are reserved, and only a trial allocation shows whether root may use them.
     const probe = `${this.#dir}.probe`;
     try {
       return allocate([probe], files * this.#fileBytes) === 1;
     } finally {
-      await Deno.remove(probe).catch(() => {}); // it could not be created
+      await Deno.remove(probe).catch(() => {}); // the probe file could not be created
     }
   }
 
@@ -170,14 +192,17 @@ export class Ballast implements AsyncDisposable {
     this.#count += allocate(missing, this.#fileBytes);
   }
 
-  /** Gives the large file its size, once the disk has room for two of them beyond the reserve. */
+  /**
+   * Allocates the large ballast file, once the disk has free space for twice the file's size in addition to
+   * the reserve.
+   */
   async #restoreLargeFile(): Promise<void> {
     const path = `${this.#dataDir}/${LARGE_FILE}`;
     const bytes = Math.min(this.#reserveBytes, MAX_LARGE_BYTES);
     const isPresent = (sizeOf(path) ?? 0) === bytes;
     const { bavail, bsize } = await statfs(this.#dataDir);
     if (!isPresent && bavail * bsize <= this.#reserveBytes + 2 * bytes) return;
-    this.#lacksLargeFile = false; // also after a failure, which would only repeat
+    this.#lacksLargeFile = false; // even if the allocation fails, because a retry would fail too
     if (isPresent) return;
     if (bytes === 0) return await release([path]);
     await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
@@ -192,9 +217,12 @@ export class Ballast implements AsyncDisposable {
   }
 }
 
-/** Deletes files of one directory, unless that was done by hand, and makes their space available. */
+/**
+ * Deletes files that are all in one directory, and makes their space available at once. Ignores files that
+ * are already gone.
+ */
 async function release(paths: readonly string[]): Promise<void> {
-  // A file that cannot be deleted must not keep the space of the others.
+  // If one file cannot be deleted, still delete the other files.
   const failures: unknown[] = [];
   for (const path of paths) await Deno.remove(path).catch((error) => failures.push(error));
   // Some file systems reuse blocks only after their journal has recorded the deletion.
@@ -202,12 +230,15 @@ async function release(paths: readonly string[]): Promise<void> {
   for (const error of failures) ignoreMissing(error);
 }
 
-/** Creates files with `bytes` of disk space each, without writing data, until the disk is full. Returns their number. */
+/**
+ * Creates files and allocates `bytes` of disk space for each, without writing data. Stops when the disk is
+ * full. Returns the number of files allocated.
+ */
 function allocate(paths: readonly string[], bytes: number): number {
   let count = 0;
   try {
     for (const path of paths) {
-      Deno.writeFileSync(path, new Uint8Array(), { mode: 0o600 }); // unlike open(2), reports the reason of a failure
+      Deno.writeFileSync(path, new Uint8Array(), { mode: 0o600 }); // unlike `libc.open`, this reports why it failed
       const fd = libc.open(cString(path), O_RDWR | O_CLOEXEC);
       const errno = libc.posix_fallocate(fd, 0n, BigInt(bytes));
       libc.close(fd);
@@ -225,6 +256,6 @@ function sizeOf(path: string): number | undefined {
   try {
     return Deno.statSync(path).size;
   } catch {
-    return undefined; // the file was released
+    return undefined; // the ballast file was deleted
   }
 }

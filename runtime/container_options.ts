@@ -1,4 +1,4 @@
-/** A volume, path of the host or tmpfs that is mounted into a container at the path `target`. */
+/** A volume, host path, tmpfs or image that is mounted into a container at the path `target`. */
 export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount;
 
 interface MountPoint {
@@ -11,21 +11,27 @@ export interface VolumeMount extends MountPoint {
   type: "volume";
   name: string;
   /**
-   * Relative path of the part that is mounted; a missing one becomes a folder. If the container has a {@linkcode RamFile} with the
-   * same target, the part is a file that begins with that content.
+   * Relative path inside the volume to mount instead of the whole volume. If the path is missing, it is
+   * created as a directory. If the container has a {@linkcode RamFile} with the same target, the path is
+   * created as a file with that initial content.
    */
   subpath?: string;
-  /** Whether the container must not start while that part is missing. The caller checks that. */
+  /** Whether the container must not start while `subpath` is missing. The caller enforces this. */
   awaitsSubpath?: boolean;
-  /** Whether it stays empty instead of being filled with the image's files. */
+  /**
+   * Whether an empty volume stays empty, instead of being seeded with the image's files at the mount target.
+   */
   isNoCopy?: boolean;
-  /** Its least size, if it is a disk image. */
+  /** Minimum size of the volume, in bytes. Applies only if the volume is a disk image. */
   sizeBytes?: number;
-  /** Whether it should be a disk image even without mirrors. */
+  /** Whether the volume should be a disk image, which supports snapshots, even if it has no mirrors. */
   hasSnapshots?: boolean;
 }
 
-/** Read-only mount of the `IMAGE_ENTRY` in the top layer of an image. */
+/**
+ * Read-only mount of a file or directory that is shipped in an image, as the path `IMAGE_ENTRY` of the
+ * image's top layer.
+ */
 export interface ImageMount extends MountPoint {
   type: "image";
   image: string;
@@ -36,9 +42,12 @@ export interface ImageMount extends MountPoint {
 export interface BindMount extends MountPoint {
   type: "bind";
   source: string;
-  /** Whether a missing source is created as a folder. Never at a restart: its disk may just not be mounted yet. */
+  /**
+   * Whether a missing source is created as a directory. This never happens at a restart, because the source
+   * may be on a disk that is not mounted yet.
+   */
   createsSource?: boolean;
-  /** See mount_namespaces(7); none by default. */
+  /** Mount propagation; see mount_namespaces(7). By default, mounts do not propagate. */
   propagation?: "rslave" | "rshared";
 }
 
@@ -58,7 +67,7 @@ export interface RamFile {
   /** Absolute path in the container. */
   target: string;
   data: Uint8Array<ArrayBuffer>;
-  /** The owner's user id in the container. Applies to the content of a directory too. */
+  /** User id of the file's owner in the container. For a directory, it also applies to the content. */
   uid: number;
   gid: number;
   mode: number;
@@ -83,7 +92,10 @@ export interface ProcessOptions {
 export interface SecurityOptions {
   /** Capabilities such as `CAP_CHOWN`. They replace the default set. */
   capabilities?: readonly string[];
-  /** Whether root has NET_RAW besides, as by default in Docker. Unlike with `capabilities`, other users do not get it. */
+  /**
+   * Whether root also has the capability NET_RAW, as by default in Docker. Unlike the entries of
+   * `capabilities`, other users do not get it.
+   */
   hasRawSockets?: boolean;
   /** Whether the root file system is read-only. */
   isReadOnly?: boolean;
@@ -93,17 +105,28 @@ export interface SecurityOptions {
   seccomp?: string;
   /** `unconfined`, or the name of an AppArmor profile that is loaded. */
   appArmor?: string;
-  /** Whether no paths in /proc and /sys are hidden, and none in /proc are read-only. */
+  /**
+   * Whether to skip the default protections of /proc and /sys: hidden paths in both, and read-only paths in
+   * /proc.
+   */
   hasUnconfinedPaths?: boolean;
-  /** Whether it has all devices of the host, and can write to /sys. Its capabilities are then for root only. */
+  /**
+   * Whether the container has all devices of the host and can write to /sys. In a privileged container, only
+   * root gets the capabilities.
+   */
   isPrivileged?: boolean;
 }
 
-/** Namespaces that a container can share with the host, besides those of the network and the users. */
+/**
+ * Namespaces that a container can share with the host. The network and user namespaces have separate options.
+ */
 export const HOST_NAMESPACES = ["pid", "ipc", "uts", "cgroup"] as const;
 export type HostNamespace = typeof HOST_NAMESPACES[number];
 
-/** What a container has instead of a network of its own: the host's, only a loopback interface, or that of the container `id`. */
+/**
+ * Alternatives to a container's own network: the host's network, only a loopback interface, or the network of
+ * the container `id`.
+ */
 export type NetworkMode = { type: "host" } | { type: "none" } | { type: "container"; id: string };
 
 /** Resource limit of each process of a container, as in setrlimit(2); Infinity means unlimited. */

@@ -1,25 +1,33 @@
 import { ignoreMissing, makeDirectory, writeAtomically } from "./lib/files.ts";
 
-/** Maximum number of entries for one mount. The earlier ones serve after a rollback, or a deployment that has failed. */
+/**
+ * Maximum number of resolved paths that are stored for one mount. The older paths are needed after a rollback
+ * or a failed deployment.
+ */
 export const MAX_TARGETS = 32;
 
-/** The path that a Compose file names for a mount, and where its symbolic links have led. */
+/**
+ * The host path that a Compose file declares for a mount, and the path that its symbolic links resolved to.
+ */
 export interface DeclaredPath {
   service: string;
   /** Path in the container. */
   target: string;
-  /** Absolute. */
+  /** Absolute host path as declared, before symbolic links are resolved. */
   path: string;
-  /** What the service has got. */
+  /** The host path that the service mounts: `path` with symbolic links resolved. */
   realPath: string;
-  /** The project's directory, and whether the paths in it are the project's own. */
+  /**
+   * The project directory. `ownsFolder` says whether the paths inside that directory belong to the project.
+   */
   folder: string;
   ownsFolder: boolean;
 }
 
 /**
- * The paths that root's deployments of an application have resolved on this node, so that `restart` can resolve them again. Root allows
- * what they lead to, so they are in a file of the data directory, which no call of the API and no other node changes.
+ * The host paths that were resolved on this node when root deployed an application. They are stored so that
+ * `restart` can resolve them again. The resolved paths get added to the allowlist, so this list is a file in
+ * the data directory, which neither the API nor another node can change.
  */
 export class DeclaredPaths {
   readonly #directory: string;
@@ -39,7 +47,7 @@ export class DeclaredPaths {
     }
   }
 
-  /** Stores entries durably. Each replaces an earlier one for the same mount and real path. */
+  /** Stores entries durably. Each entry replaces an earlier entry with the same mount and `realPath`. */
   async add(entries: readonly DeclaredPath[]): Promise<void> {
     if (entries.length === 0) return;
     await makeDirectory(this.#directory, { mode: 0o700 });

@@ -14,7 +14,10 @@ export * from "./container_options.ts";
 
 export interface MetricsOptions {
   signal?: AbortSignal;
-  /** Process of the container, if the caller knows that it runs. This halves the calls to containerd. */
+  /**
+   * Pid of the container's process, if the caller knows that the container is running. Passing it halves the
+   * number of calls to containerd.
+   */
   pid?: number;
   /** Runtime of the container. Together with `pid`, this avoids all calls to containerd for runc and crun. */
   runtime?: string;
@@ -33,9 +36,9 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   create(spec: ContainerSpec, options?: CreateOptions): Promise<ContainerInfo>;
   /**
-   * Restarts a container whose process has ended, after merging `labels` into its labels. Keeps the log and the writable layer, and
-   * also the network if it is intact. If the layer is missing, creates an empty one and sets {@linkcode ContainerInfo.isDiskNew}.
-   * Throws `failed` if the layer is damaged.
+   * Restarts a container whose process has exited, after merging `labels` into the container's labels. Keeps
+   * the log and the writable layer, and also the network if it is intact. If the layer is missing, creates an
+   * empty one and sets {@linkcode ContainerInfo.isDiskNew}. Throws `failed` if the layer is damaged.
    */
   restart(id: string, options?: RestartOptions): Promise<ContainerInfo>;
   /**
@@ -44,25 +47,30 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   prepare(id: string, options?: RestartOptions): Promise<ContainerInfo>;
   /**
-   * Starts the task that {@linkcode prepare} has created. Takes about 10 ms. Returns the milliseconds for which its process has waited,
-   * which {@linkcode ContainerMetrics.ageMs} includes. Throws if there is no created task.
+   * Starts the task that {@linkcode prepare} has created. Takes about 10 ms. Returns how long the task's
+   * process waited for the start, in milliseconds; {@linkcode ContainerMetrics.ageMs} includes this time.
+   * Throws if there is no created task.
    */
   start(id: string, options?: { signal?: AbortSignal }): Promise<number>;
   /**
-   * Writes the memory of a container's virtual machine to an encrypted file, and ends its VMM. The container then has the status
-   * `suspended`, and keeps its task. {@linkcode restart} discards the memory; a stop with a grace period first wakes the machine.
-   * Returns undefined, or why it cannot be suspended; the caller should then stop it. Idempotent.
+   * Writes the memory of a container's virtual machine to an encrypted file, and stops the VMM. The container
+   * then has the status `suspended`, and keeps its task. {@linkcode restart} discards the saved memory. A
+   * stop with a grace period first wakes the machine.
+   *
+   * Returns undefined on success. Otherwise returns the reason why the container cannot be suspended, and the
+   * caller should stop it. Idempotent.
    */
   suspend(id: string, options?: { signal?: AbortSignal }): Promise<string | undefined>;
   /**
-   * Continues a suspended container, unless its volumes, its VMM, or `files` and `env` have changed. Returns undefined, or why its memory
-   * is lost; the caller should then restart it. Idempotent.
+   * Resumes a suspended container, unless its volumes, the VMM, `files` or `env` have changed. Returns
+   * undefined on success. Otherwise returns the reason why the saved memory is unusable, and the caller
+   * should restart the container. Idempotent.
    */
   wake(id: string, options?: Pick<RestartOptions, "files" | "env" | "signal">): Promise<string | undefined>;
   /** Stops a container (stop signal, SIGKILL after `graceMs`) without removing it. It can be restarted. */
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void>;
   /**
-   * Releases the task and network of a container whose process has ended. The container keeps its log, files
+   * Releases the task and network of a container whose process has exited. The container keeps its log, files
    * and record and can be restarted. Idempotent. Throws `precondition` while the process runs.
    */
   retire(id: string, options?: { signal?: AbortSignal }): Promise<void>;
@@ -72,9 +80,12 @@ export interface ContainerEngine extends AsyncDisposable {
    * for {@linkcode KEPT_DISK_MS}.
    */
   remove(id: string, options?: { graceMs?: number; signal?: AbortSignal }): Promise<void>;
-  /** Freezes all processes of a container until {@linkcode resume}, or until this process ends or hangs. Throws `precondition` if it is not running. */
+  /**
+   * Freezes all processes of a container until {@linkcode resume} is called, or until the agent exits or
+   * hangs. Throws `precondition` if the container is not running.
+   */
   pause(id: string, options?: { signal?: AbortSignal }): Promise<void>;
-  /** Continues a paused container. Idempotent; `wasRunning` says that it was not paused any more. */
+  /** Unfreezes a paused container. Idempotent. `wasRunning` is true if the container was no longer paused. */
   resume(id: string): Promise<{ wasRunning: boolean }>;
   /** Returns all containers, including those that are being removed, but not those that are still being created. */
   list(): Promise<ContainerInfo[]>;
@@ -88,53 +99,60 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   metrics(id: string, options?: MetricsOptions): Promise<ContainerMetrics>;
   /**
-   * Returns the current resource usage of the given containers by id. Omits containers that have ended. Takes about 0.1 ms per
-   * container, because it reads the kernel's counters instead of querying containerd.
+   * Returns the current resource usage of the given containers by id. Omits containers that have exited.
+   * Takes about 0.1 ms per container, because it reads the kernel's counters instead of querying containerd.
    */
   usage(containers: readonly Pick<ContainerInfo, "id" | "pid">[]): Promise<Map<string, ContainerUsage>>;
   /**
-   * Returns what a container takes of the node's file systems. Can be slow, because it visits every file. Throws `not-found`, and
-   * `unavailable` while one of its mirrored volumes is not mounted.
+   * Returns the disk space and inodes that a container uses on the node. Can be slow, because it visits every
+   * file. Throws `not-found`, and `unavailable` while one of the container's mirrored volumes is not mounted.
    */
   diskUsage(id: string, options?: { signal?: AbortSignal }): Promise<DiskUsage>;
   /**
-   * Returns the paths of the node and the parts of volumes that lead to other files than the running container has. Returns none for a
-   * container that does not run, because each start opens the paths again. Throws `not-found`.
+   * Returns the bind mounts and volume subpaths whose source was replaced after the container started, so
+   * that the container still sees the old file. Returns none for a stopped container, because each start
+   * opens the sources again. Throws `not-found`.
    */
   replacedMounts(id: string): Promise<ReplacedMount[]>;
-  /** Returns the levels of the node's file systems to which containers write. Cheap. */
+  /** Returns the total and free capacity of the node's file systems that containers write to. Cheap. */
   diskLevels(): Promise<DiskLevels>;
-  /** Returns the level of a running container's own file system; undefined without {@linkcode ContainerSpec.diskBytes}. Cheap. */
+  /**
+   * Returns the total and free capacity of a running container's own file system, or undefined if the
+   * container has no {@linkcode ContainerSpec.diskBytes}. Cheap.
+   */
   ownDiskLevel(id: string): Promise<DiskLevel | undefined>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
   /**
-   * Gives bind mounts other sources and volumes other subpaths from the next start on, and merges `labels` in the same write. Each of
-   * `mounts` replaces the mount with its target, and must differ from that in nothing else. Throws `not-found`.
+   * Changes the sources of bind mounts and the subpaths of volumes, effective at the next start, and merges
+   * `labels` in the same write. Each of `mounts` replaces the existing mount with the same target, and may
+   * differ from it only in the source or subpath. Throws `not-found`.
    */
   changeSources(
     id: string,
     change: { mounts: readonly ContainerMount[]; labels: Record<string, string> },
   ): Promise<void>;
-  /** Reports whether two containers run in different network namespaces. False if one has ended. */
+  /**
+   * Returns whether two containers run in different network namespaces. Returns false if either has exited.
+   */
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
-   * Finds a container's log for {@linkcode logs}, by the container's id. After the container's removal, the name of
-   * a {@linkcode LogOwner} that is no replica can be used instead of the id. If several removed containers had the same name, returns the
-   * log of the last one.
+   * Finds a container's log for {@linkcode logs}, by the container's id. The log of a removed container can
+   * also be found by the name of its {@linkcode LogOwner}, unless the container was a replica. If several
+   * removed containers had the same name, returns the log of the last one.
    */
   findLog(idOrName: string): Promise<FoundLog | undefined>;
   /** Returns the logs of all containers, also of removed ones, unordered. Performs no I/O. */
   listLogs(): ContainerLog[];
-  /** Deletes the logs of removed containers that match. */
+  /** Deletes the logs of removed containers for which `isUnwanted` returns true. */
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void>;
   /**
-   * Yields the log in chunks of complete lines. Only the last line and very long lines may be split. If no container has the id,
-   * reads the log of the last one that had it.
+   * Yields a container's log in chunks of complete lines. Only the last line and very long lines may be
+   * split. If no container has the id, reads the log of the last container that had it.
    *
-   * With `follow`, waits for new lines until the container is removed or `signal` aborts. After {@linkcode LogOptions.writerEnded}
-   * has aborted, waits only until the log stops growing.
+   * With `follow`, waits for new lines until the container is removed or `signal` aborts. After {@linkcode
+   * LogOptions.writerEnded} has aborted, waits only until the log stops growing.
    */
   logs(id: string, options?: LogOptions): AsyncIterable<LogPart>;
   exec(id: string, options: ExecOptions): Promise<ProcessSession>;
@@ -149,13 +167,19 @@ export interface ContainerEngine extends AsyncDisposable {
    * Can be called at any time. Aborting `signal` skips the remaining steps.
    */
   collectGarbage(signal?: AbortSignal): Promise<GarbageReport>;
-  /** Returns the names of the runtimes whose requirements this machine meets, such as `runc`, `vm`, and `vm/qemu` for a provider. */
+  /**
+   * Returns the names of the runtimes whose requirements this machine meets, such as `runc`, `vm`, or
+   * `vm/qemu` for a specific VM provider.
+   */
   runtimes(): Promise<string[]>;
   /** Throws `precondition` with the remedy if this machine lacks a requirement of a runtime, and `invalid` for invalid options. */
   checkRuntime(selection: RuntimeSelection): Promise<void>;
-  /** Runs a container that needs no image, ends at once, and is in no list and no event. Throws the reason if that fails. */
+  /**
+   * Tests whether containers can start, by running a probe container that needs no image and exits at once.
+   * The probe appears in no list and no event. Throws the reason if it fails.
+   */
   tryContainer(signal: AbortSignal): Promise<void>;
-  /** Checks containerd and returns its version. Throws `unavailable`. */
+  /** Checks that containerd responds, and returns its version. Throws `unavailable`. */
   health(): Promise<EngineHealth>;
 }
 
@@ -175,7 +199,10 @@ export interface EngineHealth {
  */
 export const KEEP_DISK_LABEL = "hypercore.keep-disk-as";
 
-/** Retention time of the writable layers that {@linkcode KEEP_DISK_LABEL} keeps, milliseconds. */
+/**
+ * How long a writable layer is kept after the removal of a container with {@linkcode KEEP_DISK_LABEL}, in
+ * milliseconds.
+ */
 export const KEPT_DISK_MS = 24 * 3_600_000;
 
 /** What a container runs, and with which limits. {@linkcode OciOptions} has the options that take effect in its OCI runtime spec. */
@@ -188,8 +215,9 @@ export interface ContainerSpec extends OciOptions {
   /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /**
-   * Size of a file system of the container's own, in bytes, for its writable layer and its files in /etc; none by default. Its space is
-   * allocated at the creation, which throws `exhausted` if the node lacks it. Volumes and the log are outside of it.
+   * Size in bytes of a dedicated file system for the container's writable layer and generated files in /etc.
+   * By default there is no such file system. The space is allocated when the container is created, which
+   * throws `exhausted` if the node has too little. Volumes and the log are stored elsewhere.
    */
   diskBytes?: number;
   /** Whether stdin stays open for `attach`. */
@@ -204,26 +232,33 @@ export interface ContainerSpec extends OciOptions {
   name?: string;
   extraHosts?: readonly ExtraHost[];
   devices?: readonly DeviceRequest[];
-  /** Size limits of the log; the engine's by default. */
+  /** Size limits of the container's log. Defaults to the engine's limits. */
   logLimits?: LogLimits;
   /**
-   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only the node's name server. If
-   * absent or empty, it uses that one first, and then the node's.
+   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only Hypercore's
+   * name server on this node. If absent or empty, the container uses that name server first, and then the
+   * name servers of the host.
    */
   dns?: readonly string[];
-  /** Search domains instead of the node's; `.` for none. */
+  /** DNS search domains that replace the host's search domains; `.` for none. */
   dnsSearch?: readonly string[];
-  /** Further groups of all its processes, by name in the image or by number. */
+  /** Supplementary groups of all processes in the container, by name in the image or by number. */
   groups?: readonly string[];
   runtime: RuntimeSelection;
-  /** Whether it has the modules, devices, cgroups and parameters of its virtual machine's kernel. It gets nothing of the node by that. */
+  /**
+   * Whether the container has full access to its virtual machine's kernel: modules, devices, cgroups and
+   * parameters. This grants no access to the host.
+   */
   hasPrivilegedGuest?: boolean;
   /** Restrictions of the container's connections; none by default. */
   networkRules?: NetworkRules;
   /** Mounts in addition to the volumes that the image declares. */
   mounts?: readonly ContainerMount[];
   files?: readonly RamFile[];
-  /** Containers of one group have the same host ids in their user namespaces, so that they see each other's users on a Unix socket. */
+  /**
+   * Containers with the same `idGroup` map their users to the same host ids, so that they see each other's
+   * user ids correctly over a Unix socket.
+   */
   idGroup?: string;
   /**
    * Whether to run without a user namespace, so that root in the container is root on the host. By default, the container has a
@@ -231,11 +266,11 @@ export interface ContainerSpec extends OciOptions {
    */
   hasHostUsers?: boolean;
   /**
-   * Whether the container's threads have short scheduler time slices, so that they preempt threads of other containers when they wake
-   * up. For containers that respond to requests. False by default.
+   * Whether the container's threads have short scheduler time slices, so that they preempt threads of other
+   * containers when they wake up. Intended for containers that respond to requests. False by default.
    */
   hasShortSlices?: boolean;
-  /** Labels of the container. The engine adds its own, with the prefix `hypercore.engine/`. */
+  /** Labels of the container. The engine adds its own labels, with the prefix `hypercore.engine/`. */
   labels: Record<string, string>;
 }
 
@@ -279,7 +314,7 @@ export interface ContainerInfo {
   address?: string;
   /** Restrictions of the container's connections; absent if there are none. */
   networkRules?: NetworkRules;
-  /** Memory limit with which it was created, bytes. */
+  /** Memory limit with which the container was created, in bytes. */
   memoryLimitBytes?: number;
   /** Health check of the image; absent if there is none. */
   healthcheck?: ImageHealthcheck;
@@ -298,18 +333,21 @@ export interface ContainerInfo {
 
 /** Resource usage of a task since its start, according to its cgroup. */
 export interface ContainerMetrics {
-  /** Time of the measurement, milliseconds since the epoch. */
+  /** Time of the measurement, in milliseconds since the epoch. */
   atMs: number;
   /** Pid of the task's init process; changes with each restart. */
   pid: number;
-  /** Uptime of the init process, in milliseconds, measured with a monotonic clock. Absent if the process has ended. */
+  /**
+   * Uptime of the init process, in milliseconds, measured with a monotonic clock. Absent if the process has
+   * exited.
+   */
   ageMs?: number;
-  /** Exit code of a task that has ended. */
+  /** Exit code, if the task has exited. */
   exitCode?: number;
-  /** Whether these are the final values of a task that has ended. */
+  /** Whether these are the final metrics of a task that has exited. */
   isLast: boolean;
   cgroupVersion: 1 | 2;
-  /** CPU time of all cores, microseconds. */
+  /** CPU time summed over all cores, in microseconds. */
   cpuUs: number;
   cpuUserUs: number;
   cpuKernelUs: number;
@@ -329,9 +367,9 @@ export interface ContainerMetrics {
  * the container gets a new network.
  */
 export interface ContainerUsage {
-  /** Time of the measurement by a monotonic clock, microseconds. */
+  /** Time of the measurement on a monotonic clock, in microseconds. */
   clockUs: number;
-  /** CPU time of all cores, microseconds. */
+  /** CPU time summed over all cores, in microseconds. */
   cpuUs: number;
   /** Memory usage without cached files, which the kernel can reclaim. Shared memory and tmpfs count. */
   memoryBytes: number;
@@ -344,22 +382,33 @@ export interface ContainerUsage {
 
 export type ContainerEvent =
   | { type: "resync" }
-  /** The init process has ended. */
+  /** The container's init process has exited. */
   | { type: "exit"; id: string; pid: number; exitCode: number; atMs: number }
-  /** A process was killed for lack of memory. If it is the init process, its `exit` follows. */
+  /**
+   * The kernel killed a process of the container for lack of memory. If that was the init process, an `exit`
+   * event follows.
+   */
   | { type: "oom"; id: string; cause: OomCause };
 
 /** Measures the memory of a node, in bytes. Cached files count as free. The calls are cheap. */
 export interface MemoryGauge {
   /** Returns the size of the node's memory. */
   totalBytes(): number;
-  /** Returns what all containers use, and what they can take in addition, which can be negative. */
+  /**
+   * Returns the memory that all containers use, and how much more they can use. `freeBytes` can be negative.
+   */
   measure(): { usedBytes: number; freeBytes: number };
-  /** Returns what a container uses, with its virtual machine; zero if it does not run. */
+  /**
+   * Returns the memory that a container uses, including its virtual machine. Returns zero if the container is
+   * not running.
+   */
   usedBy(id: string): number;
 }
 
-/** What was used up: the container's own memory limit, or the memory of its node. */
+/**
+ * The cause of an out-of-memory kill: the container reached its own memory limit, or the node ran out of
+ * memory.
+ */
 export type OomCause = "limit" | "node";
 
 export interface LogOptions {
@@ -377,7 +426,10 @@ export interface LogOptions {
   /** Whether to set {@linkcode LogPart.writtenMs}. */
   hasTimes?: boolean;
   signal?: AbortSignal;
-  /** Aborted when the container has ended. With `follow`, the iteration then ends once the log stops growing. */
+  /**
+   * The caller aborts this signal when the container has exited. With `follow`, the iteration then ends once
+   * the log stops growing.
+   */
   writerEnded?: AbortSignal;
 }
 
@@ -393,13 +445,16 @@ export interface LogPart {
   writtenMs?: number;
 }
 
-/** The log of a container. A workload that has left the node and returned has several with the same id. */
+/**
+ * The log of a container. A workload that moved away from this node and back has several logs with the same
+ * id.
+ */
 export interface ContainerLog extends LogOwner {
   /** Id of the container. */
   id: string;
-  /** Time before which it has no lines, milliseconds since the epoch. */
+  /** Creation time of the log, in milliseconds since the epoch. No line is older. */
   createdMs: number;
-  /** Time of the container's removal, milliseconds since the epoch; absent while it exists. */
+  /** Time of the container's removal, in milliseconds since the epoch. Absent while the container exists. */
   removedMs?: number;
 }
 
@@ -430,11 +485,16 @@ export interface ExecOptions {
   window?: WindowSize;
   /** Whether disposal of the session kills the whole process group of the exec process, not only the process itself. */
   endsGroup?: boolean;
-  /** Whether the process has no streams, and outlives `signal` and the engine. Each container has its own limit of these. */
+  /**
+   * Whether the process runs detached: it has no streams, and outlives `signal` and the engine. Detached
+   * processes have a separate limit per container.
+   */
   isDetached?: boolean;
   /**
-   * Set for the process of a health check. The limits for exec processes do not apply to it; instead, it replaces the container's
-   * previous one. A `shell` needs `stdin`, and outlives the engine: the next engine returns it for the same `args`, with unread output.
+   * Set if the process runs a health check. Such a process does not count against the limits on exec
+   * processes, and replaces the container's previous health check process. A `shell` needs `stdin` and
+   * survives a restart of the agent: an exec with the same `args` then returns the same shell, with its
+   * unread output.
    */
   healthCheck?: "command" | "shell";
   signal?: AbortSignal;
@@ -456,8 +516,8 @@ export interface ProcessSession extends AsyncDisposable {
   readonly pid: number;
   readonly tty: boolean;
   /**
-   * Output of the process until it ends, in the order of arrival. If the process has a terminal, or if the output is read from the
-   * log, stderr is also reported as `stdout`.
+   * Output of the process until it exits, in the order of arrival. If the process has a terminal, or if the
+   * output is read from the log, stderr is also reported as `stdout`.
    */
   readonly output: AsyncIterable<{ stream: "stdout" | "stderr"; data: Uint8Array }>;
   /** Writes to stdin with backpressure. Throws `precondition` if stdin is not open. */
@@ -465,9 +525,12 @@ export interface ProcessSession extends AsyncDisposable {
   closeStdin(): Promise<void>;
   resize(window: WindowSize): Promise<void>;
   kill(signal: number): Promise<void>;
-  /** Resolves once the process has ended. */
+  /** Resolves with the exit code once the process has exited. */
   readonly exitCode: Promise<number>;
-  /** True once the process has ended. `exitCode` can follow seconds later, if its children keep its output open. */
+  /**
+   * True once the process has exited. `exitCode` can resolve seconds later, if child processes keep the
+   * output streams open.
+   */
   readonly hasEnded?: boolean;
 }
 

@@ -10,9 +10,12 @@ export interface Http2LinkOptions {
    * call. No pings by default.
    */
   pingIntervalMs?: number;
-  /** Timeout of a ping, after which the connection is closed; 15 s by default. */
+  /** Ping timeout, after which the connection is closed; 15 s by default. */
   pingTimeoutMs?: number;
-  /** Calls with these paths outlast the timeout of a ping by `ms`, and go on if its answer arrives meanwhile. */
+  /**
+   * Grace period after a ping timeout. Calls to these paths wait `ms` longer before they fail, and continue
+   * if the peer answers the ping in that time.
+   */
   grace?: { paths: ReadonlySet<string>; ms: number };
   /** Idle timeout, after which a connection without calls is closed; none by default. */
   idleMs?: number;
@@ -33,11 +36,12 @@ const MAX_LINKS_A_CALL = 3;
 const DEFAULT_PING_TIMEOUT_MS = 15_000;
 
 /**
- * HTTP/2 client connection over a socket that the caller provides. Does not reconnect. If the connection is lost before the
- * response, the stream fails with an error. With Deno alone, it would seem to end normally.
+ * HTTP/2 client connection over a socket that the caller provides. Does not reconnect. If the connection is
+ * lost before the response, the stream fails with an error, whereas a plain Deno stream would seem to end
+ * normally.
  *
- * Replaces connect-node's session manager, which briefly has no error listener. If the socket failed at that moment, the process
- * would crash.
+ * Replaces connect-node's session manager, which briefly has no error listener. If the socket failed during
+ * that time, the process would crash.
  */
 export class Http2Link {
   readonly #session: http2.ClientHttp2Session;
@@ -163,7 +167,8 @@ export class Http2Link {
     this.#pingTimer = setTimeout(async () => {
       const isDue = performance.now() - this.#aliveMs >= pingIntervalMs;
       if (isDue) await (this.#verifying ??= this.#verify()).catch(() => {});
-      // A connection that is closing refuses each ping at once.
+      // Schedule from now after a ping. A closing connection rejects each ping at once, which would otherwise
+      // cause a busy loop.
       if (this.#streams.size > 0 && !this.#session.destroyed) {
         this.#watch(isDue ? performance.now() : this.#aliveMs);
       }
@@ -200,7 +205,10 @@ export class Http2Link {
     }
   }
 
-  /** Closes the connection after the timeout of a ping. If calls have a grace period, drains it, and fails only the others at once. */
+  /**
+   * Closes the connection after a ping timeout. If some calls have a grace period, drains the connection
+   * instead, and fails only the other calls at once.
+   */
   #failCalls(error: Error): void {
     const { grace } = this.#options;
     if (!grace || !this.#streams.values().some((path) => grace.paths.has(path))) return this.destroy(error);

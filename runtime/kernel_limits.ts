@@ -1,4 +1,7 @@
-/** The limits of the kernel that all containers of a machine share, and whose defaults do not suffice for a few hundred. */
+/**
+ * Kernel limits that all containers of a machine share, and whose defaults are too low for a few hundred
+ * containers.
+ */
 
 import { existsSync } from "node:fs";
 import { readIfExists } from "./lib/files.ts";
@@ -7,11 +10,13 @@ const INOTIFY = "fs.inotify.max_user_instances";
 const NEIGHBOURS = "net.ipv4.neigh.default.gc_thresh3";
 
 /**
- * The least values for a full node, by the name of the kernel parameter.
+ * Minimum values of kernel parameters for a node with the maximum number of containers.
  *
- * - The inotify instances of a user namespace also count for the user who created it, so all containers share root's 128.
- * - One table has the neighbours of all network namespaces, 1,024 by default, and each link of a container takes two.
- * - All containers share the receive buffer of the name server, which may not exceed the maximum.
+ * - The inotify instances of a user namespace also count for the user who created it, so all containers share
+ *   root's 128.
+ * - One table holds the neighbours of all network namespaces, 1,024 by default, and each link of a container
+ *   takes two entries.
+ * - All containers share the receive buffer of the name server, whose size is capped by `rmem_max`.
  */
 export const KERNEL_MINIMUMS: Readonly<Record<string, number>> = {
   [INOTIFY]: 16_384,
@@ -22,19 +27,20 @@ export const KERNEL_MINIMUMS: Readonly<Record<string, number>> = {
   "net.ipv6.neigh.default.gc_thresh3": 16_384,
 };
 
-/** How much is used of a limit of the kernel. */
+/** Current usage of a kernel limit. */
 export interface KernelLimitUse {
-  /** What is counted. */
+  /** Name of the limited resource, such as "inotify instances". */
   name: string;
   used: number;
   max: number;
-  /** Name of the kernel parameter with the limit. */
+  /** Name of the kernel parameter that sets the limit. */
   parameter: string;
 }
 
 /**
- * Raises the parameters that are below {@linkcode KERNEL_MINIMUMS}, until the next boot. Does nothing outside the machine's first network
- * namespace, where the agent is a guest. `root` is the root directory. Throws the error of a file that cannot be written.
+ * Raises the kernel parameters that are below {@linkcode KERNEL_MINIMUMS}, until the next boot. Does nothing
+ * if the agent runs outside the machine's initial network namespace, such as in a container. `root` is the
+ * root directory. Throws if a parameter cannot be written.
  */
 export async function raiseKernelLimits(root = ""): Promise<void> {
   if (!existsSync(pathOf(NEIGHBOURS, root))) return;
@@ -45,20 +51,25 @@ export async function raiseKernelLimits(root = ""): Promise<void> {
 }
 
 /**
- * Makes the kernel move the waiting connections of a listener that closes to another one of its port, until the next boot. The proxy
- * replaces its listeners, and may not set this itself. Does nothing before Linux 5.14. Throws if the file cannot be written.
+ * Enables `tcp_migrate_req` until the next boot: when a listener closes, the kernel then moves its pending
+ * connections to another listener on the same port. The proxy needs this to replace its listeners, but lacks
+ * the privilege to set it. Does nothing before Linux 5.14. Throws if the parameter cannot be written.
  */
 export async function enableListenerMigration(): Promise<void> {
   const parameter = "net.ipv4.tcp_migrate_req";
   if (await read(parameter, "") === 0) await Deno.writeTextFile(pathOf(parameter, ""), "1");
 }
 
-/** Returns the use of those limits that this process can see, on a machine with this number of containers. */
+/**
+ * Returns the usage of the shared kernel limits that this process can read. `containers` is the number of
+ * containers on the machine.
+ */
 export async function kernelLimitUses(containers: number, root = ""): Promise<KernelLimitUse[]> {
   // The first column of each CPU's line is the size of the whole table.
   const entries = /\n([\da-f]+) /.exec(await readIfExists(`${root}/proc/net/stat/arp_cache`) ?? "")?.[1] ??
     "0";
-  // With cgroups v2, containerd's shim watches each container for a lack of memory. The kernel does not tell the count of the others.
+  // Estimate the inotify instances. With cgroups v2, containerd's shim uses one per container to watch for
+  // out-of-memory events. The kernel does not report how many others are in use.
   const watched = existsSync(`${root}/sys/fs/cgroup/cgroup.controllers`) ? containers : 0;
   const counts = [
     { name: "inotify instances", used: watched, parameter: INOTIFY },

@@ -1,7 +1,7 @@
 /**
- * The container runtime of a node. `openRuntime` connects containerd, images, networks, volumes and streams to one engine.
- * The agent uses that engine through the interface in `engine.ts`; `container/` implements it.
- * Nothing below this folder knows workloads or other nodes.
+ * The container runtime of a node. `openRuntime` combines containerd, images, networks, volumes and streams
+ * into one engine. The agent uses the engine through the interface in `engine.ts`, which `container/`
+ * implements. Nothing in this directory knows about workloads or other nodes.
  */
 
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
@@ -47,17 +47,23 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   /** Address of containerd's socket. If no containerd responds there, a private one is started. */
   containerdSocket: string;
   containerdNamespace: string;
-  /** Whether this process is a systemd service, whose cgroup a private containerd and its shims must leave. False by default. */
+  /**
+   * Whether the agent runs as a systemd service. If so, a private containerd and its shims must leave the
+   * service's cgroup. False by default.
+   */
   isService?: boolean;
   /** Directories with CNI plugins. */
   cniPath: readonly string[];
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
-  /** Their further subnets; none if absent. */
+  /** Additional container subnets of this node; none if absent. */
   furtherSubnets?: readonly string[];
-  /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
+  /**
+   * Network from which virtual addresses are allocated, as an IPv4 CIDR. If absent, the default network is
+   * used.
+   */
   virtualNetwork?: string;
-  /** Default name servers of containers; empty or absent means the host's. */
+  /** Default name servers of containers. If empty or absent, the host's name servers are used. */
   dns?: readonly string[];
   /** Directories of Container Device Interface (CDI) specifications; the standard ones by default. */
   cdiDirs?: readonly string[];
@@ -65,9 +71,12 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   proxyHosts?: readonly string[];
   /** Whether to run containers in user namespaces, on machines that support them; true by default. */
   hasUserNamespaces?: boolean;
-  /** Paths of this machine that containers can mount, besides those of the data directory's {@linkcode Allowlist}. */
+  /** Host paths that containers can mount, in addition to the paths in the {@linkcode Allowlist} file. */
   allowedMounts?: readonly string[];
-  /** Fraction of the disk that the file systems of containers with a disk limit must leave free; none by default. */
+  /**
+   * Fraction of the disk that must stay free when a file system is allocated for a container with a disk
+   * limit; zero by default.
+   */
   diskReserve?: number;
   /** Settings for virtual machines; {@linkcode DEFAULT_VM_SETTINGS} by default. */
   vm?: VmSettings;
@@ -99,10 +108,13 @@ export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDispos
   readonly networks: ContainerNetworks;
   readonly io: ContainerIo;
   readonly containerd: ContainerdInfo;
-  /** Check whether containers can be started. The caller starts it. */
+  /** Health check that tests whether containers can be started. The caller must start the check. */
   readonly check: RuntimeCheck;
   readonly processes: RuntimeProcesses;
-  /** Keeps the resolv.conf of containers in step with the host's, until disposal. It begins by visiting each container. */
+  /**
+   * Keeps each container's resolv.conf in sync with the host's, until the result is disposed. Starts by
+   * updating every container.
+   */
   watchResolvers(): AsyncDisposable;
 }
 
@@ -141,7 +153,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     log,
     ...options.network,
   });
-  // Concurrently, because both mostly wait for other processes.
+  // Start containerd and set up the host's network concurrently, because both mostly wait for other
+  // processes.
   const [containerd] = await allDone([supervisor.start(signal), networks.ensureHost(signal)]);
   const { socket, snapshotter } = containerd;
   const client = stack.use(new ContainerdClient({ socket, namespace: containerdNamespace }));

@@ -1,5 +1,6 @@
 /**
- * What an agent leaves in the kernel and in `/run` when it stops, because its containers and the next agent need it.
+ * Finds and removes what a stopped agent leaves behind in the kernel and in `/run`. The agent leaves these
+ * things on purpose, because running containers and the next agent need them.
  *
  * @module
  */
@@ -27,32 +28,37 @@ import { ROUTE_PROTOCOL } from "./network/tunnel/routes.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Matches the state directories that belong to Hypercore by their name. */
+/** Matches the paths of state directories that, judging by the name, belong to Hypercore. */
 const OWN_STATE_DIR = /^\/run\/hypercore($|[-/])/;
 
-/** Something that an agent has left on the machine. */
+/**
+ * Something that an agent has left on the machine, such as a network interface, a firewall table or a cgroup.
+ */
 export interface Trace {
   /** Kind and name for the user, such as `address 192.168.127.1`. */
   name: string;
-  /** Removes it. Throws an Error with the reason. */
+  /** Removes the trace from the machine. Throws an Error with the reason. */
   remove(): Promise<unknown>;
 }
 
-/** Settings of the agent whose traces are searched. */
+/** Settings of the agent whose leftovers are to be found. */
 export interface TraceOptions {
   dataDir: string;
   stateDir: string;
   containerdNamespace: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
-  /** Their further subnets; none if absent. */
+  /** Additional container subnets of the node; none if absent. */
   furtherSubnets?: readonly string[];
   run?: RunCommand;
   writeSysctl?: WriteSysctl;
   appArmor?: Pick<AppArmor, "isLoaded" | "unload">;
 }
 
-/** Reports whether a container of this containerd namespace has processes. Its traces then isolate it, and must stay. */
+/**
+ * Returns whether any container in this containerd namespace still has processes. If so, the agent's firewall
+ * rules and other traces must stay, because they isolate the container.
+ */
 export async function hasContainers(containerdNamespace: string): Promise<boolean> {
   for (const parent of await parentCgroups(containerdNamespace)) {
     for (const cgroup of await cgroupTree(parent)) {
@@ -62,7 +68,10 @@ export async function hasContainers(containerdNamespace: string): Promise<boolea
   return false;
 }
 
-/** Returns the traces of an agent in the order of their removal. The agent and its containers must have ended before that. */
+/**
+ * Returns what an agent has left on the machine, in the order in which to remove it. The agent and its
+ * containers must be stopped before the removal.
+ */
 export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const { dataDir, stateDir, containerdNamespace, run = runCommand, appArmor = new AppArmor() } = options;
   const must = mustRun(run);
@@ -71,11 +80,12 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const copies = new QemuBlockStore({ stateDir, log: silentLog });
   for (const id of await copies.active()) add(`the daemons of the volume copy ${id}`, () => copies.end(id));
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
-  // The containerd of an agent that was killed still runs in the second one.
+  // If the agent was killed, its private containerd still runs in the shims' cgroup.
   for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
     for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
   }
-  // A state directory elsewhere may contain files of other programs, or files that are meant to last.
+  // Remove the state directory only if it is one of Hypercore's own under `/run`. Any other directory may
+  // contain files of other programs, or persistent files.
   if (existsSync(stateDir)) {
     const dir = Deno.realPathSync(stateDir);
     const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
@@ -84,7 +94,9 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   return traces;
 }
 
-/** Returns those of these floating addresses that an ended agent has left. */
+/**
+ * Returns a trace for each of the floating addresses that a stopped agent has left assigned to this machine.
+ */
 export async function findFloatingTraces(addresses: readonly string[]): Promise<Trace[]> {
   const traces: Trace[] = [];
   for (const address of addresses) {
@@ -104,9 +116,13 @@ type NetworkTraceOptions = Pick<
   "dataDir" | "subnet" | "furtherSubnets" | "run" | "writeSysctl"
 >;
 
-/** Removes a node's subnets from the machine, with the networks and leases of their containers, whose processes must have ended. */
+/**
+ * Removes a node's subnets from the machine, including the networks and address leases of the containers. The
+ * containers must already be stopped.
+ */
 export async function removeSubnet(options: NetworkTraceOptions): Promise<void> {
-  // A namespace that is still in use keeps its link, which no table would isolate any more.
+  // Delete the links explicitly. A network namespace that is still in use would keep its link, and no
+  // firewall table would isolate it any more.
   for (const { hostInterface } of await new NetworkRecords(`${options.dataDir}/network/records`).links()) {
     await mustRun(options.run ?? runCommand)("ip", "link", "delete", hostInterface).catch((error) => {
       if (!/Cannot find device|No such device/.test(String(error))) throw error;
@@ -134,7 +150,7 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
     }
   }
   if (await succeeds("ip", "link", "show", TUNNEL_INTERFACE)) {
-    // This also ends wireguard-go.
+    // Deleting the interface also stops wireguard-go.
     add(`interface ${TUNNEL_INTERFACE}`, () => must("ip", "link", "delete", TUNNEL_INTERFACE));
   }
   const routes = ["proto", String(ROUTE_PROTOCOL)];
@@ -148,7 +164,8 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
     if (line.includes(` ${tableName(subnet)}_`)) {
       add(`nft ${line}`, async () => {
-        // Without this table, the machine would route for everybody.
+        // Disable IPv6 forwarding before the table is deleted, or the machine would forward packets for
+        // anyone.
         if (line.endsWith("_ipv6")) await new Ipv6Routing({ dataDir, run }).disable();
         await must("nft", "delete", line);
       });
@@ -157,7 +174,7 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   const table = ["table", "inet", tableName(subnet)];
   if (await succeeds("nft", "list", ...table)) {
     add(`nft ${table.join(" ")}`, async () => {
-      // Without the table, the machine would route for everybody.
+      // Disable forwarding before the table is deleted, or the machine would forward packets for anyone.
       await new Routing({ dataDir, run, writeSysctl: options.writeSysctl ?? writeSysctl, log: silentLog })
         .disable();
       await must("nft", "delete", ...table);
@@ -196,7 +213,10 @@ function mustRun(run: RunCommand): MustRun {
   };
 }
 
-/** Removes a directory. Unmounts everything in it first, because these mounts show volumes and folders of the node. */
+/**
+ * Removes a directory recursively. Unmounts everything in it first, so that no files of mounted volumes or
+ * host directories are deleted.
+ */
 async function removeWithMounts(dir: string, must: MustRun): Promise<void> {
   for (let mounts = mountsIn(dir); mounts.length > 0; mounts = mountsIn(dir)) {
     await must("umount", "--lazy", mounts.at(-1)!);

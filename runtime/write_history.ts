@@ -3,21 +3,29 @@ import { isWithin } from "./volumes/names.ts";
 
 /** A file or directory of this machine. */
 export interface IdentifiedPath {
-  /** Absolute, without symbolic links. */
+  /** Absolute path without symbolic links. */
   path: string;
-  /** Recognizes the file after it was renamed; empty if that is not possible. See {@linkcode fileIdOf}. */
+  /**
+   * Id that identifies the file even after a rename; empty if there is no such id. See {@linkcode fileIdOf}.
+   */
   fileId: string;
 }
 
-/** A file or directory whose content a workload can have written. */
+/** A file or directory whose content may have been written by a workload. */
 export interface WritablePath extends IdentifiedPath {
-  /** Set if this machine does not know which parts the workloads have mounted, as for files that came from other nodes. */
+  /**
+   * Set if this node does not know which parts of the path were mounted by workloads, for example because the
+   * files came from another node.
+   */
   hasUnknownWriters: boolean;
 }
 
-/** What a list of writable paths says about one path. The directories above that path are not considered. */
+/**
+ * The result of looking up one path in a list of writable paths. The ancestors of the path are not
+ * considered.
+ */
 export interface PathWriters {
-  /** Whether workloads can have mounted exactly this path for writing. */
+  /** Whether a workload may have mounted exactly this path for writing. */
   isMounted: boolean;
   hasUnknownWriters: boolean;
   /** Whether a writable path is at or below this path. */
@@ -25,8 +33,9 @@ export interface PathWriters {
 }
 
 /**
- * The paths of a node that workloads could write at some time. Entries are never removed, because a workload's files outlast the workload.
- * The history is a file in the data directory, which no call of the API changes.
+ * The host paths that workloads were able to write at any time in the past. Entries are never removed,
+ * because a workload's files outlast the workload. The history is a file in the data directory, which the API
+ * cannot change.
  */
 export class WriteHistory {
   readonly #file: string;
@@ -43,7 +52,7 @@ export class WriteHistory {
     }
   }
 
-  /** Stores paths durably. Writes nothing if the history has them all. */
+  /** Adds paths to the history durably. Writes nothing if the history already contains them all. */
   async add(paths: readonly WritablePath[]): Promise<void> {
     if (this.#missing(paths).length === 0) return;
     using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
@@ -73,7 +82,7 @@ export function writersOf({ path, fileId }: IdentifiedPath, writable: readonly W
 export function fileIdOf(path: string): string {
   try {
     const { ino, birthtime } = Deno.lstatSync(path);
-    // A file system gives the inode number of a deleted file to the next one.
+    // Include the creation time, because file systems reuse the inode numbers of deleted files.
     return birthtime?.getTime() ? `${ino}-${birthtime.getTime()}` : "";
   } catch {
     return ""; // the path alone identifies the file

@@ -24,10 +24,13 @@ import { findInitProcess } from "./processes.ts";
  * block for about 15 s.
  */
 const HANG_MS = 20_000;
-/** Delay between two queries for the state of such a task, milliseconds. containerd waits up to two seconds for a shim, or not at all. */
+/**
+ * Delay between two queries for the state of a task whose shim does not respond, in milliseconds. Depending
+ * on the case, containerd waits up to two seconds for the shim, or not at all.
+ */
 const QUERY_MS = 100;
 
-/** What the operations of an engine use. `runtime/mod.ts` provides the implementations. */
+/** The dependencies of the engine's operations. `runtime/mod.ts` provides the implementations. */
 export interface EngineContext {
   images: Images;
   network: Pick<
@@ -181,7 +184,10 @@ export async function listTasks(context: Pick<EngineContext, "client">): Promise
   return found.filter((task) => task !== undefined);
 }
 
-/** Reports whether a task's init process runs or may still start. A task whose shim hangs counts as ended. */
+/**
+ * Returns whether a task's init process is running or may still start. A task whose shim hangs counts as
+ * exited.
+ */
 export function isAlive(process: Process): boolean {
   return process.status !== Status.STOPPED && process.status !== Status.UNKNOWN;
 }
