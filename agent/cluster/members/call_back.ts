@@ -1,6 +1,7 @@
 /**
- * Before a member enrols a node, it tries the node's ports at the address that the node will announce. The node's services need the
- * cluster's keys, so {@linkcode CallBackPorts} stands in for them.
+ * Connectivity test for a joining node. Before a member enrols the node, the member connects back to the
+ * node's ports at the address that the node will advertise. The node's real services cannot start without the
+ * cluster's keys, so {@linkcode CallBackPorts} listens on their ports during the test.
  *
  * @module
  */
@@ -30,9 +31,12 @@ const PURPOSES = Object.keys(PORTS).map(Number) as KnownPurpose[];
 export interface JoinerAddresses {
   /** Value of `--cluster-bind-addr`. */
   bind: HostPort;
-  /** What the node will announce. Port 0 stands for the one on which it listens. */
+  /**
+   * Address that the joining node will advertise to the cluster. Port 0 means the port on which the node
+   * listens.
+   */
   announced: HostPort;
-  /** IP addresses of its machine. */
+  /** IP addresses of the joining node's machine. */
   own: readonly string[];
 }
 
@@ -42,8 +46,11 @@ export class JoinNetworkError extends Error {
 }
 
 /**
- * Tries the ports of a node, and returns the purposes of those that do not answer. The node chooses where the packets go, so it must
- * have proved a join token. It cannot choose their content. Throws an Error if the host is no IP address.
+ * Probes the ports of a joining node, and returns the purposes of the ports that do not respond. Throws an
+ * Error if the host is not an IP address.
+ *
+ * The joining node chooses where the probes go, so call this only after the node has proved that it has a
+ * join token. The node cannot choose the content of the probes.
  */
 export async function callBack(
   { host, ports }: CallBack,
@@ -62,26 +69,32 @@ export async function callBack(
   return closed.flat();
 }
 
-/** Reports whether a node cannot be a member while a port is closed. */
+/** Returns whether a node can only join if the port with this purpose is open. */
 export function isNeeded(purpose: Purpose): boolean {
   return PORTS[purpose as KnownPurpose]?.isNeeded === true;
 }
 
-/** Listens on the ports of a joining node during one request to join. Disposal frees them for the node's services. */
+/**
+ * Listens on the ports of a joining node for the duration of one join request, so that the member can probe
+ * them. Disposal frees the ports for the node's real services.
+ */
 export class CallBackPorts implements Disposable {
   readonly #addresses: JoinerAddresses;
   readonly #mark: Uint8Array;
   readonly #stack = new DisposableStack();
   readonly #ports = new Map<KnownPurpose, number>();
 
-  /** `transcript` is that of the request's connection. Throws {@linkcode JoinNetworkError} if the gossip port cannot be opened. */
+  /**
+   * `transcript` is the transcript hash of the TLS connection that carries the join request. Throws
+   * {@linkcode JoinNetworkError} if the gossip port cannot be opened.
+   */
   constructor(addresses: JoinerAddresses, transcript: Uint8Array) {
     const { bind, announced } = this.#addresses = addresses;
     this.#mark = markOf(transcript);
     try {
       for (const purpose of [Purpose.GOSSIP_TCP, Purpose.GOSSIP_UDP] as const) {
         this.#listen(purpose, bind.port);
-        // A NAT may forward another port.
+        // Behind NAT, the advertised port can differ from the listening port.
         if (announced.port !== 0) this.#ports.set(purpose, announced.port);
       }
     } catch (cause) {
@@ -96,18 +109,22 @@ export class CallBackPorts implements Disposable {
       try {
         this.#listen(purpose, port);
       } catch {
-        // The port is in use, so it is not tried. Its service takes another one, or reports that.
+        // The port is in use, so it is left out of the test. The real service later picks another port or
+        // reports the conflict.
       }
     }
   }
 
-  /** What the member should try. */
+  /** The host and ports that the member should probe. */
   get request(): { host: string; ports: { purpose: Purpose; port: number }[] } {
     const ports = Array.from(this.#ports, ([purpose, port]) => ({ purpose, port }));
     return { host: this.#addresses.announced.host, ports };
   }
 
-  /** Returns why the node cannot join, with the remedy. `seenHost` is the address from which the member got the request. */
+  /**
+   * Returns a message that explains which closed ports keep the node from joining, and how to fix that.
+   * `seenHost` is the source address of the join request as the member saw it.
+   */
   describeRefusal(closed: readonly Purpose[], seenHost: string): string {
     const { announced: { host }, own } = this.#addresses;
     const ports = PURPOSES.filter((each) => closed.includes(each)).map((each) => this.#nameOf(each));
@@ -127,7 +144,7 @@ export class CallBackPorts implements Disposable {
       "or pass --advertise-addr with an address that the members reach";
   }
 
-  /** Returns a warning for each closed port that a member can do without. */
+  /** Returns a warning for each closed port that is optional for joining. */
   describeWarnings(closed: readonly Purpose[]): string[] {
     const effects = [
       [Purpose.TUNNEL, "workloads of different nodes may not reach each other"],
@@ -152,16 +169,16 @@ export class CallBackPorts implements Disposable {
   #listen(purpose: KnownPurpose, port: number): void {
     const { bind, announced: { host }, own } = this.#addresses;
     if (PORTS[purpose].protocol === "TCP") {
-      // The kernel answers the handshake.
+      // Listening is enough: the kernel completes the TCP handshake without an `accept`.
       this.#ports.set(purpose, this.#stack.use(Deno.listen({ hostname: bind.host, port })).addr.port);
       return;
     }
-    // The answer must come from the address that was called.
+    // The UDP reply must come from the address that the probe was sent to.
     const hostname = isAnyAddress(bind.host) && own.includes(host) ? host : bind.host;
     const socket = Deno.listenDatagram({ transport: "udp", hostname, port });
     this.#stack.defer(() => socket.close());
     this.#ports.set(purpose, (socket.addr as Deno.NetAddr).port);
-    // If that fails, the member reports the port as closed.
+    // If the echo fails, the member reports the port as closed.
     this.#echo(socket).catch(() => {});
   }
 
@@ -172,7 +189,10 @@ export class CallBackPorts implements Disposable {
   }
 }
 
-/** Returns the datagram of a call-back. Only the joining node answers it, not another machine that has the same private address. */
+/**
+ * Returns the payload of a UDP probe, derived from the join request's connection. Only the joining node
+ * echoes this payload, so another machine with the same private address cannot pass the test.
+ */
 function markOf(transcript: Uint8Array): Uint8Array<ArrayBuffer> {
   return new Uint8Array(createHash("sha256").update("hypercore call-back 1").update(transcript).digest());
 }

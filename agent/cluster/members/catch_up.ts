@@ -8,7 +8,7 @@ import { DENIED_PREFIX } from "../records/core/record.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
 
-/** Maximum number of concurrent requests to members. Further ones wait. */
+/** Maximum number of concurrent requests to members. Further requests wait. */
 export const MAX_CONCURRENT_QUESTIONS = 32;
 
 export interface CatchUpOptions {
@@ -34,15 +34,22 @@ export interface CaughtUp {
   isRevoked: boolean;
   /** Number of members that report that another machine runs with this node's identity. */
   cloneReports: number;
-  /** Ids of nodes that revoke each other, without a majority for either side. If there are any, no response was used. */
+  /**
+   * Ids of nodes that have revoked each other, without a majority for either side. If the list is not empty,
+   * all responses were ignored.
+   */
   disputed: string[];
-  /** Addresses of the nodes that run without the cluster's keys. Nothing authenticates that answer. */
+  /**
+   * Addresses of the nodes that responded that they run without cluster keys. Such responses are not
+   * authenticated.
+   */
   withoutKeys: HostPort[];
 }
 
 /**
- * Fetches records and keys from members, in case they have changed while this node was offline. Decides first which nodes were
- * revoked, see {@linkcode judgeDenials}, and ignores their responses and the records that they signed.
+ * Fetches records and keys from members, in case they have changed while this node was offline. First decides
+ * which nodes were revoked (see {@linkcode judgeDenials}), then ignores all responses from revoked nodes and
+ * all records signed by them.
  */
 export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
   const { isMember, isDenied, merge, log } = options;
@@ -75,7 +82,8 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
   const received = () =>
     trusted().flatMap(({ records }) => records).filter(({ writer }) => !revoked.has(writer));
-  // Denials are merged first, because a node that reports its own revocation is no longer trusted afterwards.
+  // Merge the revocation records first, so that a node that reports its own revocation is no longer trusted
+  // below.
   await merge(received().filter(isDenial));
   const valid = trusted();
   await merge(received());
@@ -87,13 +95,16 @@ function isDenial({ key }: Record): boolean {
   return key.startsWith(DENIED_PREFIX);
 }
 
-/** A denial in the response of a member. All fields are node ids. */
+/** A denial (the record of a node's revocation) in the response of a member. All fields are node ids. */
 export interface ReportedDenial {
   /** The node that is said to be revoked. */
   target: string;
   /** The node that signed the denial. */
   writer: string;
-  /** The node that sent it. A revoked node can sign with any new identity, but answers only with its own. */
+  /**
+   * The node whose response contained the denial. A revoked node can sign with a newly created identity, but
+   * can only respond under its real one.
+   */
   reporter: string;
 }
 
@@ -104,14 +115,17 @@ export interface Verdict {
 }
 
 /**
- * Decides which nodes were revoked, from the responses of `asked` members, some of which may be revoked and lie.
+ * Decides which nodes were revoked, based on the denials (revocation records) that members have reported.
+ * `asked` is the number of members that were asked. Some of them may be revoked and lie.
  *
- * A denial holds if no other denial names its writer or its reporter. Denials that a revoked node wrote or reported are void. If
- * nodes revoke each other, a denial holds only if more than half of the asked members report it.
+ * A denial is valid if neither its writer nor its reporter is the target of another denial. Denials that a
+ * revoked node wrote or reported are void. If nodes revoke each other, a denial is valid only if more than
+ * half of the asked members report it.
  */
 export function judgeDenials(denials: readonly ReportedDenial[], asked: number): Verdict {
   const revoked = new Set<string>();
-  // A node cannot dispute its revocation, or anticipate it, by a denial of itself.
+  // Ignore denials that the target itself wrote or reported. A node could otherwise use them to dispute or
+  // preempt its real revocation.
   let open = denials.filter(({ target, writer, reporter }) => target !== writer && target !== reporter);
   for (;;) {
     const byTarget = Map.groupBy(open, ({ target }) => target);

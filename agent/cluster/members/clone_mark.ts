@@ -5,17 +5,22 @@ import { RELEASE_FOLDERS } from "../../spec/advice.ts";
 /** File in the data directory of a machine that the members have refused as a clone. */
 export const CLONE_FILE = "cloned";
 
-/** Marks a data directory as that of a clone. It would otherwise take the node's place as soon as the node's own agent restarts. */
+/**
+ * Marks a data directory as belonging to a clone. Without the mark, the clone could take over the real node's
+ * identity while the real node's agent restarts.
+ */
 export async function markAsClone(dataDir: string): Promise<void> {
   await writeAtomically(`${dataDir}/${CLONE_FILE}`, `${describeClone(dataDir)}\n`);
 }
 
-/** Throws an Error that names the ways out if a data directory is marked as that of a clone. */
+/** Throws an Error that lists the remedies if the data directory is marked as belonging to a clone. */
 export function refuseClone(dataDir: string): void {
   if (existsSync(`${dataDir}/${CLONE_FILE}`)) throw new Error(`Cannot start: ${describeClone(dataDir)}`);
 }
 
-/** Returns what has happened to a clone, and what its operator can do. */
+/**
+ * Returns a message that explains that this machine was rejected as a clone, and what the operator can do.
+ */
 export function describeClone(dataDir: string): string {
   return "another machine was running with this node's identity, so one of the two machines is a clone. " +
     `To make this machine a new node, ${RELEASE_FOLDERS}, empty "${dataDir}", which deletes its volumes and backups, and join with a token. ` +

@@ -5,14 +5,14 @@ import { type ClusterKeys, ClusterKeysSchema } from "../../../proto/gen/hypercor
 import { isSame } from "../peer/handshake/transcript.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
 
-/** Gossip keys of this node, the primary first. */
+/** Gossip keys of this node, with the primary key first. */
 export interface GossipKeyring {
   keys(): readonly Uint8Array[];
   /** Replaces all gossip keys of this node. They are written to disk before they take effect. */
   replace(keys: readonly Uint8Array[]): void | Promise<void>;
 }
 
-/** Version and digest of a member's cluster keys. They identify the keys without revealing them. */
+/** Version and digest of a member's cluster keys. The pair identifies the keys without revealing them. */
 export interface KeysId {
   version: bigint;
   /** First eight bytes of the SHA-256 of the current secret. */
@@ -35,7 +35,10 @@ function idOf({ version, secrets: [current] }: Pick<ClusterKeys, "version" | "se
 export interface ClusterKeyringOptions {
   secrets: ClusterSecrets;
   gossip: GossipKeyring;
-  /** Called after each change of the secrets. The next change waits until the records are sealed with the current secret. */
+  /**
+   * Called after each change of the secrets, to encrypt the sealed records with the current secret. The next
+   * change waits for the returned promise.
+   */
   changed: () => Promise<void>;
 }
 
@@ -48,7 +51,10 @@ export class ClusterKeyring {
     this.#options = options;
   }
 
-  /** The current keys. Until this node is enrolled, its primary gossip key is the secret, which seals its records. */
+  /**
+   * The current keys. Until this node is enrolled, the primary gossip key serves as the secret that encrypts
+   * sealed records.
+   */
   get current(): ClusterKeys {
     const { secrets, gossip } = this.#options;
     const gossipKeys = [...gossip.keys()];
@@ -80,12 +86,14 @@ export class ClusterKeyring {
       if (secrets.length === 0 || !isLater(idOf({ version, secrets }), this.id)) return false;
       const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
       if (dropped !== undefined) {
-        // Sealed records may still need this secret, if this node has missed a rotation or a change was interrupted. It is therefore
-        // dropped only after they are sealed again. The lower version ensures that an interrupted change is repeated.
+        // If this node missed a rotation or a change was interrupted, sealed records may still be encrypted
+        // with the secret that is being dropped. Keep that secret until the records are re-encrypted. The
+        // lower version number ensures that the change is repeated if it is interrupted here.
         await own.replace({ version: version - 1n, secrets: [secrets[0], dropped] });
         await changed();
       }
-      // The version is stored last, because this node ignores keys whose version it already has.
+      // Store the version last. Once the version is stored, this node ignores these keys, so an interrupted
+      // change would not be repeated.
       if (gossipKeys.length > 0) await gossip.replace(gossipKeys);
       await own.replace({ version, secrets });
       await changed();

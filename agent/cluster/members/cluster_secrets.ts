@@ -4,7 +4,10 @@ import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
 export const SECRETS_FILE = "cluster.keyring";
-/** Length of a new secret, in bytes. During the enrolment, the previous secret is the gossip key, which can be shorter. */
+/**
+ * Length of a new secret, in bytes. While a cluster switches to enrolment, the previous secret is the gossip
+ * key, which can be shorter.
+ */
 const SECRET_BYTES = 32;
 /** Maximum number of secrets: the current one and, during a rotation, the previous one. */
 export const MAX_SECRETS = 2;
@@ -26,8 +29,8 @@ export class ClusterSecrets {
   }
 
   /**
-   * Loads the secrets from the data directory; none if this node is not enrolled. If the file is damaged or accessible to other
-   * users, throws an Error with its path.
+   * Loads the secrets from the data directory. The list is empty if this node is not enrolled. Throws an
+   * Error with the file's path if the file is damaged or accessible to other users.
    */
   static async open(dataDir: string): Promise<ClusterSecrets> {
     const path = `${dataDir}/${SECRETS_FILE}`;

@@ -41,7 +41,10 @@ import {
 import type { KeysId } from "./cluster_keyring.ts";
 import { type JoinToken, joinTokenKey } from "./join_token.ts";
 
-/** Timeout of the TCP handshake with the address that a member announces, milliseconds. */
+/**
+ * Timeout of the TCP handshake after a member has redirected this node to the member's advertised address, in
+ * milliseconds.
+ */
 const REDIRECT_CONNECT_MS = 5_000;
 
 /** Keys and records that a member sends to an enrolled node. */
@@ -49,17 +52,19 @@ export interface Enrolment {
   keys: ClusterKeys;
   /** Records of members and revoked nodes. */
   records: Record[];
-  /** Who enrolled them; only for a node that joins. */
+  /** For each member, the nodes that enrolled it. Only sent to a joining node. */
   members: EnrolResponse_Member[];
-  /** Subnet of this node; only for a node that joins. */
+  /** Subnet assigned to this node. Only sent to a joining node. */
   subnet?: Claim;
   /** Id of the member that sent the keys and records. */
   nodeId: string;
   /** Address of the member that sent the keys and records. */
   address: HostPort;
-  /** IP address at which the member was asked to call back; only for a node that joins. */
+  /**
+   * IP address of this node at which the member was asked to probe the ports. Only set for a joining node.
+   */
   ownHost?: string;
-  /** What does not work because of closed ports, with the remedy. */
+  /** Warnings about features that will not work because of closed ports, each with the remedy. */
   warnings: string[];
 }
 
@@ -73,7 +78,10 @@ export class EnrolError extends Error {
   }
 }
 
-/** Thrown if a member does not enrol this node because it has no subnet for it. The message is complete. */
+/**
+ * Thrown if a member refuses to enrol this node because it cannot assign a subnet. The message can be shown
+ * to the operator as it is.
+ */
 export class NoSubnetError extends Error {
   override readonly name = "NoSubnetError";
 }
@@ -88,11 +96,16 @@ export interface EnrolOptions {
   identity: IdentityProver;
   /** Join token; absent if this node is already a member and only needs the current keys. */
   token?: JoinToken;
-  /** What this node needs of its subnet; only with a token. */
+  /** This node's requirements for its subnet. Only used with a join token. */
   subnet?: MessageInitShape<typeof SubnetRequestSchema>;
-  /** Returns where the member should call back, given the local IP address of the connection to it; only with a token. */
+  /**
+   * Returns the addresses at which the member should probe this node's ports. `localHost` is the local IP
+   * address of the connection to the member. Only used with a join token.
+   */
   addressesFor?: (localHost: string) => JoinerAddresses;
-  /** Timeout of the TCP handshake, milliseconds; by default only that of the whole request. */
+  /**
+   * Timeout of the TCP handshake, in milliseconds. By default, only the timeout of the whole request applies.
+   */
   connectTimeoutMs?: number;
   /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
@@ -104,13 +117,15 @@ export interface EnrolOptions {
 }
 
 /**
- * Requests the cluster's keys from a member, with mutual authentication. Both ends prove their identities and, if there is a join
- * token, possession of the token. The proofs are bound to the TLS connection (channel binding).
+ * Requests the cluster's keys from a member, with mutual authentication. Both ends prove their identities
+ * and, if there is a join token, possession of the token. The proofs are bound to the TLS connection (channel
+ * binding).
  *
- * A member that announces another address is asked again at that one, so that the node joins by the network that the cluster uses.
+ * If the member advertises a different address, the request is repeated at the advertised address, so that
+ * this node joins over the network that the cluster uses.
  *
- * Throws an {@linkcode EnrolError}, {@linkcode NoSubnetError} or {@linkcode JoinNetworkError} if the member refuses, and other
- * errors if it cannot be reached or authenticated.
+ * Throws an {@linkcode EnrolError}, {@linkcode NoSubnetError} or {@linkcode JoinNetworkError} if the member
+ * refuses, and other errors if the member cannot be reached or authenticated.
  */
 export async function requestEnrolment(address: HostPort, options: EnrolOptions): Promise<Enrolment> {
   const first = await ask(address, options);
@@ -132,16 +147,16 @@ export async function requestEnrolment(address: HostPort, options: EnrolOptions)
   return second;
 }
 
-/** Sends one request. Returns an endpoint if the member wants to be asked there. */
+/** Sends one enrolment request. Returns an endpoint if the member redirects the request to that endpoint. */
 async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment | Endpoint> {
   const { node, identity, token, subnet, recordsDigest, keysId, addressesFor, signal } = options;
   using deadline = new AbortScope([signal], { timeoutMs: ENROL_TIMEOUT_MS });
   const socket = connectTls({
     ...address,
-    rejectUnauthorized: false, // both ends prove the token or their identities for this connection
+    rejectUnauthorized: false, // instead of certificates, both ends verify proofs that are bound to this connection
     minVersion: "TLSv1.3",
     ALPNProtocols: [PROTOCOL.enrolment],
-    // Different each time, so that TLS never resumes a session with another node.
+    // A random server name, so that TLS never resumes a session that it had with another node.
     servername: `${crypto.randomUUID()}.hypercore.internal`,
   });
   socket.on("error", () => {}); // `once` handles errors only until the connection is open
@@ -187,10 +202,13 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
   }
 }
 
-/** Errors of `connect` without a route, or with IPv6 turned off. For the latter, Deno reports EINVAL. */
+/**
+ * Error codes of `connect` if there is no route to the host, or if IPv6 is turned off. Deno reports the
+ * latter as EINVAL.
+ */
 const NO_ROUTE = ["ENETUNREACH", "EADDRNOTAVAIL", "EINVAL"];
 
-/** Waits for the handshakes of TCP and TLS. Throws a {@linkcode ConnectError} if the first one fails. */
+/** Waits for the TCP and TLS handshakes. Throws a {@linkcode ConnectError} if the TCP handshake fails. */
 async function secured(
   socket: TLSSocket,
   { host }: HostPort,
@@ -205,7 +223,7 @@ async function secured(
   await once(socket, "secureConnect", { signal });
 }
 
-/** Throws if a response is a refusal, or not from a member. */
+/** Throws if the response is a refusal, or if the sender cannot prove that it is a member. */
 function authenticate(
   response: EnrolResponse,
   { identity, token, isMember, transcript }: EnrolOptions & { transcript: Uint8Array },

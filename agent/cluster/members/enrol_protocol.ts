@@ -2,13 +2,15 @@ import { once } from "node:events";
 import type { TLSSocket } from "node:tls";
 
 /**
- * Maximum size of an enrolment request, bytes. It contains a proof of identity and a few short fields. A larger one closes the
- * connection.
+ * Maximum size of an enrolment request, in bytes. A request contains only a proof of identity and a few short
+ * fields. A larger request closes the connection.
  */
 export const MAX_REQUEST_BYTES = 32_768;
-/** Maximum size of an enrolment response, bytes. It contains keys and the records of all members. */
+/**
+ * Maximum size of an enrolment response, in bytes. A response contains keys and the records of all members.
+ */
 export const MAX_RESPONSE_BYTES = 33_554_432;
-/** Timeout of an enrolment, from the connection setup to the response, milliseconds. */
+/** Timeout of an enrolment, from the connection setup to the response, in milliseconds. */
 export const ENROL_TIMEOUT_MS = 15_000;
 
 /** Reasons for which a member refuses to enrol a node, with messages for the operator. */

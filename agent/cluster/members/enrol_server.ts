@@ -34,7 +34,7 @@ import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
 import type { Enrollers } from "./enrollers.ts";
 import { memberDigest, memberRecords } from "./member_records.ts";
 
-/** Maximum length of a node name, characters. */
+/** Maximum length of a node name, in characters. */
 const MAX_NAME_LENGTH = 128;
 
 type Response = MessageInitShape<typeof EnrolResponseSchema>;
@@ -42,18 +42,26 @@ type Findings = Partial<
   Pick<EnrolResponse, "tokenProof" | "subnetError" | "redirect" | "closedPorts" | "seenHost">
 >;
 
-/** The address of the member that enrols. `reachedAt` is the local IP address of a connection with a request to join. */
+/**
+ * The address that this node advertises, which can change when it enrols another node. `reachedAt` is the
+ * local IP address of the connection that carries the join request.
+ */
 export interface MemberAddress {
-  /** Returns what this node announces once it has enrolled a node that way. */
+  /**
+   * Returns the address that this node would advertise after enrolling a node that connected to `reachedAt`.
+   */
   after(reachedAt: string): HostPort;
-  /** Returns the result of `enrol`. If that is true, this node announces that address from then on. */
+  /**
+   * Runs `enrol` and returns its result. If the result is true, this node advertises `after(reachedAt)` from
+   * then on.
+   */
   during(reachedAt: string, enrol: () => Promise<boolean>): Promise<boolean>;
 }
 
-/** What a member knows of the connection of a request. */
+/** The connection that carries an enrolment request, as the member sees it. */
 interface Connection {
   transcript: Uint8Array;
-  /** IP addresses of the other end, and of this one. */
+  /** `host` is the remote IP address, and `reachedAt` is the local IP address. */
   host: string;
   reachedAt: string;
   signal: AbortSignal;
@@ -72,7 +80,7 @@ export interface EnrolServerOptions {
    * those of this node.
    */
   onOtherKeys: (nodeId: string, keys: KeysId) => void;
-  /** Reports whether another instance of the same member is known to run. */
+  /** Returns whether another agent with the same node identity is known to be running. */
   isClone: (instance: Instance) => Promise<boolean>;
   enrollers: Pick<Enrollers, "all">;
   /** Contains the records of members and revoked nodes. */
@@ -82,7 +90,7 @@ export interface EnrolServerOptions {
 
 /** Enrols nodes that have a join token, and sends the current keys to members that were offline. */
 export class EnrolServer {
-  /** Absent until gossip runs. */
+  /** The address that this node advertises. Undefined until gossip has started. */
   ownAddress: MemberAddress | undefined;
   readonly #options: EnrolServerOptions;
 
@@ -155,8 +163,10 @@ export class EnrolServer {
   }
 
   /**
-   * Decides whether a node may receive the cluster's keys. Returns the reason for a refusal, or fields of the response: this node's
-   * proof of the join token, and what keeps a node with a good token from being enrolled. Its token then stays unused.
+   * Decides whether a node may receive the cluster's keys. Returns either the reason for a refusal or fields
+   * for the response. The fields contain this node's proof of the join token, and any problem (such as closed
+   * ports) that keeps a node with a valid token from being enrolled. After such a problem, the token stays
+   * unused.
    */
   async #admit(
     joiner: Joiner,
@@ -192,7 +202,10 @@ export class EnrolServer {
     return { isAdmitted: true, response: proved };
   }
 
-  /** Finds out whether a node has come by the address that this one announces, and whether this one reaches it in turn. */
+  /**
+   * Checks connectivity in both directions: that the joining node connected to this node's advertised
+   * address, and that this node can reach the joining node's ports.
+   */
   async #tryPaths(request: EnrolRequest, connection: Connection): Promise<Findings> {
     const { prober, log } = this.#options;
     if (request.callBack === undefined) return {};
@@ -210,7 +223,7 @@ export class EnrolServer {
   }
 }
 
-/** Truncates text of a node that may be a stranger, and replaces its control characters. */
+/** Makes text from an untrusted node safe to log: truncates it and replaces control characters. */
 function printable(text: string): string {
   return excerpt(text, MAX_NAME_LENGTH);
 }

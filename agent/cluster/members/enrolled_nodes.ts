@@ -16,7 +16,7 @@ import type { ClusterSecrets } from "./cluster_secrets.ts";
 import { type JoinToken, joinTokenKey, newJoinToken } from "./join_token.ts";
 
 export const TOKEN_PREFIX = "join-token/";
-/** Maximum number of valid join tokens. Further ones get `resource_exhausted`. */
+/** Maximum number of valid join tokens. Creating more fails with `resource_exhausted`. */
 export const MAX_JOIN_TOKENS = 256;
 /** Maximum time to wait for the member record of a node that another member has just enrolled, in milliseconds. */
 export const ENROLLED_WAIT_MS = 2_000;
@@ -38,11 +38,14 @@ export interface EnrolledNodesOptions {
   records: Records & Pick<RecordStore, "table">;
   /** The cluster's secrets. Absent in a cluster without enrolment, where every node that takes part in gossip is a member. */
   secrets: Pick<ClusterSecrets, "exist"> | undefined;
-  /** Whether nodes that run the original Go implementation can start and stop workloads without enrolment. */
+  /** Whether nodes that run the upstream Go implementation can start and stop workloads without enrolment. */
   allowsOriginals: boolean;
   /** Locks one use of a join token for a few seconds. Returns false if another member holds the lock. */
   reserve: (key: string) => Promise<boolean>;
-  /** Reports whether an attacker on the node `nodeId` may have added a member, see `Enrollers.isFrom`. */
+  /**
+   * Returns whether an attacker who controls the node `nodeId` may have added the member `memberId`; see
+   * `Enrollers.isFrom`.
+   */
   isFrom: (memberId: string, nodeId: string) => boolean;
   nowMs: () => number;
 }
@@ -66,7 +69,7 @@ export class EnrolledNodes {
     return !this.isEnforced || this.#options.allowsOriginals;
   }
 
-  /** Whether nodes that run the original Go implementation can join the cluster without enrolment. */
+  /** Whether nodes that run the upstream Go implementation can join the cluster without enrolment. */
   get isOriginalAllowed(): boolean {
     return this.#options.allowsOriginals;
   }
@@ -83,18 +86,24 @@ export class EnrolledNodes {
     return !this.isEnforced || records.get(`${MEMBER_PREFIX}${nodeId}`) !== undefined;
   }
 
-  /** Reports whether a node is the only member, because all others were revoked. False without enrolment. */
+  /**
+   * Returns whether `nodeId` is the only member that has not been revoked. Always false in a cluster without
+   * enrolment.
+   */
   isOnlyMember(nodeId: string): boolean {
     const members = this.#options.records.list(MEMBER_PREFIX);
     return this.isEnforced && members.every(({ key }) => key === `${MEMBER_PREFIX}${nodeId}`);
   }
 
-  /** Reports whether a node is the only member, and no other can come without enrolment. */
+  /** Returns whether `nodeId` is the only member, and no other node can join without enrolment. */
   isAlone(nodeId: string): boolean {
     return !this.isOpen && this.isOnlyMember(nodeId);
   }
 
-  /** Reports whether another member may have a node's name. Always true if nodes can join without enrolment. */
+  /**
+   * Returns whether another member may have the same name as `node`. Always true if nodes can join without
+   * enrolment.
+   */
   mayShareName(node: Joiner): boolean {
     return this.isOpen ||
       this.#named(MEMBER_PREFIX).some(({ id, name }) => name === node.name && id !== node.id);
@@ -170,15 +179,17 @@ export class EnrolledNodes {
     }));
   }
 
-  /** Returns the members that an attacker on a node may have added. */
+  /** Returns the members that an attacker who controls the node `nodeId` may have added. */
   enrolledBy(nodeId: string): Joiner[] {
     return this.#named(MEMBER_PREFIX).filter(({ id }) => this.#options.isFrom(id, nodeId));
   }
 
   /**
-   * Decodes the record of a member or a revoked node. Both types have the name in the same field, so both are decoded as
-   * `MemberRecord`. An invalid record has empty fields; otherwise, a member could write one to prevent all revocations, or
-   * the start of another node.
+   * Decodes the record of a member or a revoked node. Both types have the name in the same field, so both are
+   * decoded as `MemberRecord`.
+   *
+   * An invalid record yields empty fields instead of an error. Otherwise, a member could write an invalid
+   * record to block all revocations, or to keep another node from starting.
    */
   #read(record: StoredRecord): MemberRecord {
     try {
@@ -198,7 +209,8 @@ export class EnrolledNodes {
     await records.remove(`${MEMBER_PREFIX}${id}`);
     await records.remove(`${SUBNET_PREFIX}${id}`);
     await records.remove(`${PROXY_PREFIX}${id}`);
-    // Those that the node has created are suspended by now, so `list` omits them.
+    // Read the table directly: join tokens that the revoked node created are quarantined by now, so `list`
+    // omits them.
     for (const { key } of records.table.withPrefix(TOKEN_PREFIX)) await records.remove(key);
   }
 
@@ -281,7 +293,10 @@ export class EnrolledNodes {
     return key !== undefined && isProved(key) ? key : undefined;
   }
 
-  /** Reports whether {@linkcode redeem} would find a use of a join token for a node. Reserves none. */
+  /**
+   * Returns whether the node has already used the join token, or the token has uses left. Unlike {@linkcode
+   * redeem}, does not consume a use.
+   */
   hasUseFor(tokenId: string, nodeId: string): boolean {
     const users = [...this.#usesOf(tokenId).values()];
     return users.includes(nodeId) || users.length < (this.#token(tokenId)?.uses ?? 0);
@@ -318,7 +333,8 @@ export class EnrolledNodes {
     const { records, nowMs } = this.#options;
     const record = id.includes("/") ? undefined : records.get(`${TOKEN_PREFIX}${id}`);
     if (record === undefined) return undefined;
-    // A revoked node may know the token, and its removal can arrive later than the revocation and the new keys.
+    // Reject tokens that were created before a revocation, because the revoked node may know them. The
+    // token's removal can reach this node later than the revocation and the new keys.
     const { counter } = record.version;
     if (records.list(DENIED_PREFIX).some(({ version }) => version.counter >= counter)) return undefined;
     const token = fromBinary(JoinTokenRecordSchema, records.open(record));

@@ -7,7 +7,10 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 
-/** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
+/**
+ * Maximum number of members for which a node remembers who enrolled them. Further members are treated as
+ * suspicious whenever a node is revoked.
+ */
 export const MAX_ENROLLED = 16_384;
 
 export interface EnrollersOptions {
@@ -18,15 +21,17 @@ export interface EnrollersOptions {
 }
 
 /**
- * For each member, the nodes that enrolled it: the writer of its record, and the one that created its join token.
+ * Remembers each member's enrollers: the node that wrote the member record, and the node that created the
+ * join token.
  *
- * Any member can replace the record of another one, and could so hide whom it has enrolled. This node therefore remembers what the
- * first revision says that it receives, and ignores later ones.
+ * Any member can overwrite another member's record, and could thereby hide whom it has enrolled. This node
+ * therefore keeps the enrollers from the first revision of the record that it receives, and ignores later
+ * revisions.
  */
 export class Enrollers {
   readonly #path: string;
   readonly #options: EnrollersOptions;
-  /** Enrollers by the id of the member, also of revoked ones. */
+  /** Ids of the nodes that enrolled each member, keyed by the member's id. Includes revoked members. */
   readonly #known = new Map<string, readonly string[]>();
   #isStale = false;
   readonly #writing = new Mutex();
@@ -36,7 +41,7 @@ export class Enrollers {
     this.#options = options;
   }
 
-  /** Loads the enrollers from disk, and learns those of new members from then on. */
+  /** Loads the enrollers from disk, and from then on records the enrollers of each new member. */
   static async open(path: string, options: EnrollersOptions): Promise<Enrollers> {
     const own = new Enrollers(path, options);
     const { records, log } = options;
@@ -53,7 +58,7 @@ export class Enrollers {
       }
     }
     for (const record of records.table.records) {
-      // Without the file, this can be a later revision, which does not tell who wrote the first one.
+      // If the file was missing and the record has been overwritten, the first writer is unknown.
       if (record.key.startsWith(MEMBER_PREFIX)) own.#learn(record, isNew && record.ancestors !== "");
     }
     records.listen(MEMBER_PREFIX, ({ key }) => own.#learn(records.table.get(key)!));
@@ -61,19 +66,20 @@ export class Enrollers {
     return own;
   }
 
-  /** All members and revoked nodes with their enrollers, for a node that joins. */
+  /** All members and revoked nodes, each with the nodes that enrolled it. Sent to a joining node. */
   get all(): Pick<EnrolResponse_Member, "nodeId" | "enrolledBy">[] {
     return [...this.#known].map(([nodeId, by]) => ({ nodeId, enrolledBy: [...by] }));
   }
 
-  /** Takes over what the member knows that has enrolled this node. */
+  /** Stores the list of enrollers that this node received from the member that enrolled it. */
   adopt(members: readonly EnrolResponse_Member[]): void {
     for (const { nodeId, enrolledBy } of members) this.#remember(nodeId, enrolledBy);
   }
 
   /**
-   * Reports whether an attacker on the node `nodeId` may have added a member. This is the case if that node enrolled it, directly
-   * or through nodes that are revoked by now, or if its enrolment cannot be traced back to the nodes that enrolled this one.
+   * Returns whether an attacker who controls the node `nodeId` may have added the member `memberId`. This is
+   * the case if `nodeId` enrolled the member, directly or through nodes that have since been revoked. It is
+   * also the case if the member's enrolment cannot be traced back to the nodes that enrolled the local node.
    */
   isFrom(memberId: string, nodeId: string): boolean {
     return this.#leadsTo(memberId, nodeId) || !this.#isRelated(memberId, this.#lineage());
@@ -94,8 +100,8 @@ export class Enrollers {
   }
 
   /**
-   * Reports whether all enrollers of a node lead to one of `related`, or to one whose enrollers are unknown. Adds such nodes to
-   * `related`.
+   * Returns whether every chain of enrollers of the node `id` ends at a node in `related`, or at a node with
+   * an empty list of enrollers. Adds each node that passes to `related`.
    */
   #isRelated(id: string, related: Set<string>, seen = new Set<string>()): boolean {
     if (related.has(id)) return true;
@@ -106,7 +112,7 @@ export class Enrollers {
     return true;
   }
 
-  /** Returns this node, its enrollers, theirs, and so on. */
+  /** Returns the local node and all nodes that enrolled it, directly or indirectly. */
   #lineage(): Set<string> {
     const found = new Set([this.#options.nodeId]);
     for (const id of found) this.#known.get(id)?.forEach((by) => found.add(by));
@@ -132,7 +138,7 @@ export class Enrollers {
       const { tokenCreator } = fromBinary(MemberRecordSchema, member);
       return tokenCreator ? [tokenCreator] : [];
     } catch {
-      return []; // an invalid record, of which only the writer is certain
+      return []; // the record is invalid, so only its writer is known
     }
   }
 
@@ -149,8 +155,12 @@ export class Enrollers {
 }
 
 /**
- * Returns the writers whose records this node must drop after the revocation of some nodes, because no other member accepts them: these
- * nodes, and those that were members only by their word. Any other writer without a member record stays: this node may have lost that.
+ * Returns the writers whose records this node must drop after the nodes in `revoked` were revoked, because no
+ * other member accepts those records. These writers are the revoked nodes, and former members that only a
+ * revoked node had vouched for.
+ *
+ * Other writers without a member record are not returned, because this node may merely have lost the member
+ * record.
  */
 export function formerWriters(
   revoked: readonly string[],

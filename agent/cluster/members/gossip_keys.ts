@@ -5,9 +5,9 @@ import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
 export const KEYRING_FILE = "gossip.keyring";
-/** Length of a generated gossip key, bytes. */
+/** Length of a generated gossip key, in bytes. */
 export const KEY_BYTES = 32;
-/** Why a cluster with enrolment refuses Serf's single steps of a key rotation. */
+/** Error message with which a cluster with enrolment rejects the individual steps of Serf's key rotation. */
 export const KEY_CHANGE_REFUSAL =
   'gossip would show the new key to everyone who has the old one; use "hypercore gossip keys rotate", which sends it only to members';
 
@@ -25,7 +25,7 @@ export interface GossipKeyOptions {
 
 /** Gossip key ring with which the agent starts. */
 export interface GossipKeys {
-  /** Gossip keys, the primary first; empty for no encryption. */
+  /** Gossip keys, with the primary key first. Empty if gossip is not encrypted. */
   keys: Uint8Array[];
   /** Path of the key ring file; absent without encryption. */
   file?: string;

@@ -12,7 +12,7 @@ export interface JoinAddress {
 
 /** Valid lengths of gossip keys in bytes, as in Serf. */
 export const KEY_LENGTHS: readonly number[] = [16, 24, 32];
-/** Maximum number of addresses of a join. With more, the call gets `invalid_argument`. */
+/** Maximum number of addresses in one join call. A call with more fails with `invalid_argument`. */
 export const MAX_JOIN_ADDRESSES = 64;
 
 const HOST =

@@ -14,7 +14,7 @@ export interface KeyRotationOptions {
   members: readonly string[];
   /** Installs keys on another member. */
   install: (nodeId: string, keys: Keys) => Promise<void>;
-  /** New gossip key; absent to keep the current ones. */
+  /** New gossip key. If absent, the current gossip keys are kept. */
   gossipKey?: Uint8Array;
   log: Log;
 }

@@ -39,9 +39,11 @@ export class KnownAddresses {
   }
 
   /**
-   * Adds the addresses of members, and removes those of revoked nodes. Writes changes to the disk in the background.
+   * Adds the addresses of members, and removes the addresses of revoked nodes. Writes changes to disk in the
+   * background.
    *
-   * A known node without a member record is kept: if a revoked node signed the record, this node must ask for the one that replaced it.
+   * The address of a known node without a member record is kept. The record may have been dropped because a
+   * revoked node signed it, and this node then needs the address to ask for the replacement.
    */
   update(found: ReadonlyMap<string, HostPort>, enrolled: Pick<EnrolledNodes, "isMember" | "isDenied">): void {
     const addresses = new Map([

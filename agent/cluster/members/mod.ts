@@ -1,7 +1,8 @@
 /**
- * Who is a member of the cluster: enrolment with join tokens, revocation, and the keys that members share.
- * enrol_client.ts and enrol_server.ts speak the protocol, call_back.ts tries a new node's ports, and enrolled_nodes.ts reads the members from the records.
- * This file keeps a node up to date, also with what it has missed while it was away.
+ * Cluster membership: enrolment with join tokens, revocation, and the keys that members share.
+ * enrol_client.ts and enrol_server.ts implement the protocol, call_back.ts probes a new node's ports, and
+ * enrolled_nodes.ts reads the members from the records. This file keeps a node's members and keys up to date,
+ * including changes that the node missed while it was offline.
  */
 
 import type { Serf } from "../../../gossip/serf.ts";
@@ -37,8 +38,8 @@ const ADDRESSES_FILE = "addresses.json";
 /** File with the nodes that enrolled each member. */
 const ENROLLERS_FILE = "enrollers.json";
 /**
- * Delay between the revocation of a node and the removal of the records that it signed, milliseconds. In the meantime, another
- * member signs the records again and replicates them to this node.
+ * Delay between the revocation of a node and the removal of the records that it signed, in milliseconds. In
+ * the meantime, another member signs the records again and replicates them to this node.
  */
 const TAKEN_OVER_MS = 30_000;
 /**
@@ -49,8 +50,9 @@ const RESERVED_MS = 10_000;
 /** Timeout for fetching missed changes of keys and members, in milliseconds. */
 const START_ANSWER_MS = 2_000;
 /**
- * Interval of the requests to failed members, milliseconds. During a partition, this node may have missed a key rotation or a
- * revocation, and trusts the revoked node until it asks.
+ * How often to ask failed members for newer keys and revocations, in milliseconds. During a partition, this
+ * node may have missed a key rotation or a revocation, and would keep trusting the revoked node until it
+ * asks.
  */
 const CHECK_INTERVAL_MS = 4_000;
 
@@ -67,11 +69,14 @@ export interface NodeKeys {
    * `Members.open` stores its content.
    */
   enrolment?: Enrolment;
-  /** Whether version 0.4.0 would ignore the stored keys with this node's flags, and so may have run it in a cluster without keys. */
+  /**
+   * Whether version 0.4.0, started with this node's flags, would have ignored the stored keys. If so, this
+   * node may have been running in a cluster without keys.
+   */
   mayHaveRunOpen?: boolean;
 }
 
-/** Gossip, as {@linkcode Members} uses it; see `SerfMember`. */
+/** The part of the gossip layer that {@linkcode Members} uses; see `SerfMember`. */
 export interface MemberGossip {
   readonly self: { id: string };
   readonly keys: readonly Uint8Array[];
@@ -97,11 +102,11 @@ export interface MembersOptions {
   identity: IdentityProver;
   records: RecordStore;
   allowsOriginals: boolean;
-  /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
+  /** Stops the processes of all workloads, and prevents new starts. Containers and volumes are kept. */
   endWorkloads: () => Promise<void>;
-  /** Reports whether another instance of the same member answers a challenge. */
+  /** Returns whether another agent with the same node identity responds to a challenge. */
   isClone: (instance: Instance) => Promise<boolean>;
-  /** Ends the agent without a word to the cluster. */
+  /** Exits the agent without notifying the cluster. */
   crash: () => void;
   log: Log;
 }
@@ -165,12 +170,13 @@ export class Members implements AsyncDisposable {
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
       records,
-      // A node that has moved must get its answer in time, although its former address is silent.
+      // Limit the clone check. A node that has changed its address must get a response before its request
+      // times out, even though the challenge to the old address is never answered.
       isClone: (instance) =>
         Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {
         if (!isLater(keys, this.keyring!.id)) return;
-        // Fails if the keys cannot be stored, for example because the disk is full.
+        // Fetching the keys fails if they cannot be stored, for example because the disk is full.
         this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
           log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
         );
@@ -180,8 +186,9 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
-   * Throws an Error if this node was revoked, runs on another machine, or cannot decide which of the members were.
+   * Fetches changes of keys and members that this node missed while it was offline, then adds this node to
+   * the list of members. Throws an Error if this node was revoked, if its identity is in use on another
+   * machine, or if it cannot decide which members were revoked.
    */
   static async open(options: MembersOptions): Promise<Members> {
     const { node, dir, records, keys: { secrets, enrolment }, log } = options;
@@ -189,7 +196,8 @@ export class Members implements AsyncDisposable {
     const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
     const own = new Members(options, { addresses, enrollers });
     if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
-      // These records are from a time without enrolment, and no member would accept their writers.
+      // Sign the existing records again as this node. They were written before the cluster used enrolment, so
+      // no member would accept their writers.
       await takeOver(records, {
         isAffected: ({ version }) => version.writer !== node.id,
         isTrusted: () => true,
@@ -199,8 +207,8 @@ export class Members implements AsyncDisposable {
     if (enrolment !== undefined) {
       enrollers.adopt(enrolment.members);
       await records.merge(enrolment.records, { isVouched: true });
-      // The secrets are stored last. If this start fails before, the next one enrols the node again. With secrets, but without the
-      // records of the members, it would ignore all of them.
+      // Store the secrets last, so that the next start enrols the node again if this start fails earlier. A
+      // node that had secrets but no member records would ignore all members.
       await own.#replaceGossipKeys(enrolment.keys.gossipKeys);
       await secrets!.replace(enrolment.keys);
     }
@@ -212,7 +220,7 @@ export class Members implements AsyncDisposable {
     if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
     if (isRevoked || own.enrolled.isDenied(node.id)) {
-      // They would run beside their successors.
+      // The cluster replaces a revoked node's workloads, so the local ones would run as duplicates.
       await options.endWorkloads();
       throw new FormerMemberError(
         `Cannot start: the cluster has revoked this node; to join as a new node, ${RELEASE_FOLDERS}, and delete everything in its data directory ` +
@@ -235,7 +243,7 @@ export class Members implements AsyncDisposable {
     return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];
   }
 
-  /** Returns the one of {@linkcode knownAddresses} that belongs to a member, if any. */
+  /** Returns the last known address of a member, if any; see {@linkcode knownAddresses}. */
   knownAddressOf(nodeId: string): HostPort | undefined {
     return this.enrolled.isEnforced ? this.#addresses.all.get(nodeId) : undefined;
   }
@@ -249,8 +257,8 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Secrets of the cluster, or its gossip keys if it has no secrets; the current key is the first. The keys for calls, hops and
-   * encrypted records are derived from them.
+   * Secrets of the cluster, or the gossip keys if the cluster has no secrets. The current key is the first.
+   * The keys for calls between nodes, forwarded requests and encrypted records are derived from these keys.
    */
   get clusterKeys(): readonly Uint8Array[] {
     const { secrets } = this.#options.keys;
@@ -270,7 +278,7 @@ export class Members implements AsyncDisposable {
     const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
       dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
     });
-    // This node may have learned of a revocation at its start.
+    // Also schedule the cleanup for revocations that this node learned of during startup.
     if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
     const stop = membership.listen({ members: note });
     note();
@@ -291,13 +299,19 @@ export class Members implements AsyncDisposable {
     };
   }
 
-  /** Asks a member whether the cluster has revoked this node. False if it does not answer. Needs enrolment. */
+  /**
+   * Asks the member `nodeId` whether the cluster has revoked this node. Returns false if the member does not
+   * respond. Requires a cluster with enrolment.
+   */
   async isRevokedAt(nodeId: string): Promise<boolean> {
     return this.enrolled.isDenied(this.#options.node.id) ||
       (await this.#catchUp([nodeId], START_ANSWER_MS)).isRevoked;
   }
 
-  /** Notes that a member has refused this instance as a clone. The next periodic check asks all members. */
+  /**
+   * Notes that a member has rejected this agent as a clone. The next periodic check asks all members to
+   * confirm.
+   */
   suspectClone(): void {
     this.#mayBeClone = true;
   }
@@ -330,12 +344,16 @@ export class Members implements AsyncDisposable {
     }
   }
 
-  /** Ends this agent if most members that answer serve another instance. One is not enough, because both instances could then end. */
+  /**
+   * Stops this agent if most of the responding members report it as a clone. A single report is not enough,
+   * because both the clone and the real node could then stop.
+   */
   async #checkClone(nodeIds: readonly string[]): Promise<void> {
     this.#mayBeClone = false;
     const { answers, cloneReports } = await this.#catchUp(nodeIds, START_ANSWER_MS);
     if (cloneReports <= answers.length) return;
-    // An orderly stop would tell the members that the node leaves.
+    // Crash instead of shutting down. An orderly shutdown would tell the members that the real node is
+    // leaving.
     await this.#endClone().finally(this.#options.crash);
   }
 
@@ -402,8 +420,9 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Throws an Error if this node's peers run without keys, because it would lose contact with them. `answered` are those that have
-   * said so. A peer that was never enrolled counts even if it is down.
+   * Throws an Error if this node's peers run without cluster keys, because this node would lose contact with
+   * them. `answered` lists the peers that responded that they have no keys. A peer that was never enrolled
+   * also counts, even if it is down.
    */
   #refuseOpenPeers(answered: readonly HostPort[]): void {
     const { enrolled } = this;
@@ -421,7 +440,8 @@ export class Members implements AsyncDisposable {
   }
 
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {
-    // Gossip writes the same file, but continues if that fails. The node could then not rejoin after a restart.
+    // Write the key file here, where a failure is an error. Gossip writes the same file but ignores failures,
+    // and without the file the node could not rejoin after a restart.
     this.#ring = await writeGossipKeys(this.#options.dataDir, [...keys]);
     this.#membership?.serf.replaceKeys(keys);
   }
@@ -436,7 +456,7 @@ export class Members implements AsyncDisposable {
 }
 
 function describeDispute(nodeIds: readonly string[]): string {
-  // The ids come from a node that may be hostile.
+  // Truncate and quote the ids, because they come from a node that may be hostile.
   const named = nodeIds.slice(0, 8).map((id) => JSON.stringify(id.slice(0, 40))).join(", ");
   return `the nodes ${named} have revoked each other; stop or block the wrong one, and all members that accept its revocation`;
 }
