@@ -102,7 +102,7 @@ import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
 import { withHomeTies } from "./home/staying_services.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 
-/** Length of the key for the names of contents, bytes. */
+/** Length of the HMAC key from which the names of stored file contents are derived, in bytes. */
 const KEY_BYTES = 32;
 
 export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies"> {
@@ -132,19 +132,26 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
 export interface ChangeOptions extends OnBehalf {
   signal?: AbortSignal;
   isDryRun?: boolean;
-  /** Absent if the cluster acts by itself. */
+  /**
+   * The authenticated client that requests the change. Absent for changes that the cluster makes on its own,
+   * such as repairs.
+   */
   client?: Principal;
   scope?: Scope;
-  /** Only for a deployment. */
+  /** Set if the deployment migrates a project from Docker and takes over the containers' data and ports. */
   takeOver?: TakeOver;
-  /** See `DeployRequest`. */
+  /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** Whether it is only a dry run if it has `Change.conversions`. These can take hours, so they run without the lock. */
+  /**
+   * If true, a change that requires volume conversions changes nothing and only returns them in
+   * `Change.conversions`. Conversions can take hours, so the caller runs them without holding the
+   * application's lock.
+   */
   convertsFirst?: boolean;
 }
 
 interface DeployOptions extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
-  /** See `DeployRequest.copies`. */
+  /** Number of copies for the volumes of services that do not declare one. See `DeployRequest.copies`. */
   copies?: number;
   pullPolicy?: string;
   /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
@@ -157,7 +164,10 @@ interface DeployOptions extends ChangeOptions, Pick<Next, "backup">, Pick<Choice
 export interface Change {
   plan: Plan;
   revision: string;
-  /** Version of the routes' protections before a change that can alter them. Its rollout may end before the change returns. */
+  /**
+   * Version of the routes' access protections before the change. Set only if the change can alter them. It is
+   * read in advance, because the rollout may finish before the change returns.
+   */
   protectionsBefore?: string;
   conversions?: EarlyConversion[];
 }
@@ -169,44 +179,70 @@ export interface Change {
 interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "isRerun"> {
   services: readonly Service[];
   contents?: readonly Content[];
-  /** A new project, or the value of `AppRevision.project`. By default it stays. */
+  /**
+   * New Compose files to store, or the key of stored ones (a value of `AppRevision.project`). By default, the
+   * revision keeps the current files.
+   */
   project?: Project | string;
   folders?: Application["folders"];
-  /** Set for a deployment. */
+  /** The application as the client sent it. Set only for a deployment. */
   deployed?: Application;
-  /** Name of the service whose image `update` sets. */
+  /** Name of the service that gets a new image from `hypercore update`. */
   updated?: string;
-  /** Set for a deployment and a rollback, which can give mounts other sources. */
+  /**
+   * Where the data of the mounts comes from. Set for deployments and rollbacks, because only these can change
+   * the source of a mount.
+   */
   sources?: MountSources;
-  /** Reports whether they change a service; all by default. */
+  /** Returns whether the change applies to a service. By default, it applies to all services. */
   isChosen?: (service: string) => boolean;
   cause: string;
-  /** New backup settings of the services that declare none; a zero interval removes them. */
+  /**
+   * New backup policy for the services that do not declare their own. An interval of zero removes the policy.
+   */
   backup?: BackupPolicy;
-  /** New number of copies of the services that declare none; 1 converts their volumes back, and zero leaves them as they are. */
+  /**
+   * New number of volume copies for the services that do not declare their own. 1 converts mirrored volumes
+   * back to plain ones, and 0 leaves the volumes unchanged.
+   */
   copies?: number;
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
-  /** Reports whether a service is to run. If it has failed, or was stopped on a node that is lost, it then gets new replicas. */
+  /**
+   * Returns whether the change should start a service. Such a service gets new replicas if it has failed, or
+   * if it was stopped on a node that has since been lost.
+   */
   isStarted?: (service: string) => boolean;
-  /** Reports whether the user has asked for a service, so that it may start although a restore has left it stopped. By default `isStarted`. */
+  /**
+   * Returns whether the user explicitly asked for a service. A service that a restore left stopped may start
+   * only in that case. Defaults to `isStarted`.
+   */
   isNamed?: (service: string) => boolean;
   /** See `AppRevision.optional_services`. */
   optionalServices?: string[];
-  /** Orphans and services of inactive profiles that do not run. A change that would start one is refused. */
+  /**
+   * Names of services that are not running and are either orphans or in inactive Compose profiles. A change
+   * that would start one of them is rejected.
+   */
   dormant?: string[];
   warnings?: string[];
-  /** Throws if a new service would write to the data of an orphan that stays. */
+  /** Throws if a new service would write to the data of an orphaned service that the deployment keeps. */
   checkOrphans?: (sharedData: readonly SharedData[]) => void;
-  /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
+  /**
+   * Whether the revision only adapts global services to the current nodes; see `AppRevision.follows_nodes`.
+   * Such a revision does not replace replicas that have exited.
+   */
   followsNodes?: boolean;
 }
 
-/** The services after a deployment, and what it does with each. */
+/**
+ * The services that an application has after a deployment, and which of them the deployment changes and
+ * starts.
+ */
 type Selection = Omit<Next, "cause"> & Required<Pick<Next, "isChosen">>;
 
-/** An application before a change. */
+/** The state of an application before a change. */
 interface Current {
   /** The desired revision. */
   revision: AppRevision;
@@ -291,7 +327,10 @@ export class AppChanges {
     });
   }
 
-  /** Selects the services of `up`. Throws `precondition` if an orphan is in the way. */
+  /**
+   * Merges the services that `up` declares with those already deployed. Throws `precondition` if an orphaned
+   * service conflicts with the result.
+   */
   #merged(
     declared: readonly Service[],
     { name, project, current, only, merge, action }: Pick<Application, "name" | "project"> & {
@@ -335,7 +374,10 @@ export class AppChanges {
     };
   }
 
-  /** Returns the services that exist, the names of those that run, and a test for the completed replicas of the `chosen` ones. */
+  /**
+   * Returns the deployed services, the names of the running services, and `isRerun`, which tests whether a
+   * replica of a `chosen` service has completed.
+   */
   #activity(name: string, { current, chosen }: { current?: Current; chosen: readonly string[] }) {
     const observed = observe(this.#options.core.replicas(name), current?.rollout);
     const survivors = current?.survivors.filter(({ replicaIds }) =>
@@ -352,10 +394,14 @@ export class AppChanges {
     };
   }
 
-  /** Returns the copies and backups that the next deployment of an application has if it gives none. */
+  /**
+   * Returns the number of copies and the backup policy that the application's next deployment gets if it
+   * specifies neither.
+   */
   protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
     const before = baseOf(this.#current(name, `deploy "${name.slice(0, 64)}"`));
-    // The client asks while the paths in covered folders are still bind mounts.
+    // When the client calls this, paths in managed directories are still bind mounts in its request. So add
+    // the volumes behind those paths.
     const covered = this.#options.store.folders(name).rootMounts
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
     const volumes = [...undeclared.volumes, ...covered.map(({ mount }) => mount!.source)];
@@ -365,12 +411,18 @@ export class AppChanges {
     };
   }
 
-  /** Returns the `--backup` that a deployment without that flag has after the revision `before`, or else after a removal. */
+  /**
+   * Returns the backup policy that a deployment without `--backup` inherits: the policy of the revision
+   * `before` or, without one, the policy saved when the application was removed.
+   */
   #rememberedBackup(name: string, before: AppRevision | undefined): BackupPolicy | undefined {
     return before ? before.backup : new AppFolders(this.#options).ofNodes(name).keptBackup?.policy;
   }
 
-  /** Returns the record that outlives an application. */
+  /**
+   * Returns the directory record to keep after an application is removed. It includes the backup policy, so
+   * that a later deployment can inherit it.
+   */
   #foldersAfterRemoval(name: string, action: string) {
     const { store, appVolumes } = this.#options;
     const folders = {
@@ -406,7 +458,9 @@ export class AppChanges {
       return {
         services,
         sources: create(MountSourcesSchema, { choices }),
-        // A token may have stored the earlier files, which `checkout` would then bring to a new home.
+        // If the application has a home directory, only an admin's rollback restores the earlier Compose
+        // files. A less privileged token may have stored them, and `checkout` would write them to a new home
+        // node.
         project: isAdmin(options.client) || !this.#options.store.folders(name).home
           ? earlier.project
           : undefined,
@@ -428,9 +482,12 @@ export class AppChanges {
     return change;
   }
 
-  /** Returns an application's folders of nodes, and the nodes on which it has used them. */
+  /**
+   * Returns an application's record of host directories, and the nodes on which the application has used
+   * those directories.
+   */
   async folders(name: string, options: ChangeOptions): Promise<GetFoldersResponse> {
-    // The lock fetches what the last change has written on another node.
+    // Taking the lock also fetches the records that the previous change wrote on another node.
     const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
     try {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
@@ -451,7 +508,11 @@ export class AppChanges {
     }
   }
 
-  /** Makes a folder of this node the home of an application, if that has one. Throws `denied` for a token. */
+  /**
+   * Makes a directory on this node the project directory of an application. If the application has a home
+   * node, this node becomes the new one. Throws `denied` if the caller uses a token instead of being root on
+   * this node.
+   */
   async takeHome(name: string, folder: string, options: ChangeOptions): Promise<void> {
     const { nodeId, nodeName: node, nowMs, volumeRecords: { homes } } = this.#options;
     const action = `check out "${name}"`;
@@ -490,7 +551,10 @@ export class AppChanges {
     }
   }
 
-  /** Returns the project of the desired revision or, if its rollout has failed, of the serving one. Throws like {@linkcode readProject}. */
+  /**
+   * Returns the Compose files of the desired revision, or of the serving revision if the rollout has failed.
+   * Throws the same errors as {@linkcode readProject}.
+   */
   project(name: string): GetProjectResponse {
     const action = `check out "${name}"`;
     return readProject(baseOf(required(this.#current(name, action), name))!, { ...this.#options, action });
@@ -519,7 +583,7 @@ export class AppChanges {
     });
   }
 
-  /** Runs the replicas with these ids again, which have completed or failed: in new containers of the same images. */
+  /** Reruns the completed or failed replicas with these ids, in new containers with the same images. */
   async rerun(name: string, ids: readonly string[], options: ChangeOptions = {}): Promise<Change> {
     return await this.#change(name, { action: `restart "${name}"`, ...options }, (current) => {
       const releases = baseOf(required(current, name))!.services;
@@ -537,7 +601,10 @@ export class AppChanges {
     });
   }
 
-  /** Replaces the replicas that cannot start again: failed ones, stopped ones of lost nodes, and with `reruns` completed ones. `only` is empty for all services. */
+  /**
+   * Replaces replicas that cannot simply be started again: failed replicas, stopped replicas on lost nodes
+   * and, if `reruns` is set, completed replicas. `only` names the services; an empty list means all.
+   */
   async revive(
     name: string,
     only: readonly string[],
@@ -551,7 +618,8 @@ export class AppChanges {
       const named = options.areDependencies ? [] : only.length > 0 ? only : chosen;
       const { dataImages } = this.#options;
       dataImages.requireNamed(name, { resumed: chosen.filter((each) => !named.includes(each)), action });
-      // Whoever starts the newer version of a service also needs its completed dependencies, such as a migration.
+      // If the user starts a service that a restore left stopped, its newer version runs on older data. So
+      // the service's completed dependencies, such as a database migration, may run again too.
       const startsNewer = dataImages.leftStopped(name).some((service) => named.includes(service));
       const { running, isRerun } = this.#activity(name, { current, chosen });
       return {
@@ -597,8 +665,8 @@ export class AppChanges {
   }
 
   /**
-   * Adapts the global services to the nodes, and gives up the replicas with these ids. Throws `precondition` during a rollout, and if
-   * nothing changes.
+   * Adapts the application's global services to the current set of nodes, and drops the replicas with these
+   * ids. Throws `precondition` during a rollout, or if nothing would change.
    */
   async followNodes(name: string, ids: readonly string[]): Promise<void> {
     const action = `adapt "${name}" to its nodes`;
@@ -641,7 +709,8 @@ export class AppChanges {
           `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
         throw refusal(action, "unavailable", reason);
       }
-      // During a rollout, a database may have the newer version already.
+      // Remember the serving images only if no rollout is in progress. During a rollout, a database may
+      // already have been upgraded by the newer image.
       const rollout = store.rollout(name)?.value;
       if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
         const serving = store.revision(name, rollout.serving)?.services ?? [];
@@ -684,7 +753,8 @@ export class AppChanges {
     try {
       const { client, action, definesServices = false } = options;
       const author = { client, action, definesServices };
-      // The store repeats both checks of the author. A dry run must fail too, and a rejected change must not write the other records.
+      // The store checks the author again when it writes. Checking here too makes a dry run fail, and keeps a
+      // rejected change from writing any other record.
       checkAuthor(name, { ...author, store });
       const current = this.#current(name, options.action);
       if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
@@ -761,7 +831,8 @@ export class AppChanges {
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
         before,
-        // Volumes that move before the rollout do not keep their services apart.
+        // Volumes that will be moved before the rollout do not tie their services to the nodes that they are
+        // on now.
         nodesOf: (volume) =>
           left.some(({ volumes }) => volumes.includes(volume))
             ? []
@@ -814,7 +885,9 @@ export class AppChanges {
           })
           : moved.dockerMigration,
       };
-      // If this agent dies before the application's record is stored, the copies must stay incomplete: their sources remain in use.
+      // If the deployment has copied data into volumes, mark the copies as complete only after the
+      // application's record is stored. If this agent dies before that, the source data is still the one in
+      // use.
       const hasCopies = Boolean(asked.sources?.copyId);
       if (hasCopies) await store.putPendingFolders(name, { revision: key, folders: stored });
       else await store.putFolders(name, stored);
@@ -836,7 +909,10 @@ export class AppChanges {
     }
   }
 
-  /** Throws `precondition` if a change would start, as a side effect, a service that a restore has left stopped. */
+  /**
+   * Throws `precondition` if the change would start a service that a restore left stopped, although the user
+   * did not ask for that service.
+   */
   #requireNamed(
     name: string,
     { asked, revision, changes, action, isRepair }: Pick<Plan, "changes"> & {
@@ -854,7 +930,7 @@ export class AppChanges {
       changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
     );
     const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
-    // Only a repair and `up` leave the stopped dependencies of these services alone.
+    // Starting a service also starts its stopped dependencies, except during a repair or `up`.
     const resumed = isRepair || deployed?.merge !== undefined ? [] : withDependencies(active, started);
     const isUnnamed = (service: string) => !isNamed?.(service);
     this.#options.dataImages.requireNamed(name, {
@@ -875,7 +951,10 @@ export class AppChanges {
     return homeAfter(before, { ...change, node, nodeId, isElsewhere, nowMs: nowMs() });
   }
 
-  /** Forgets the home of an application that is being removed, unless the next `up` needs it. */
+  /**
+   * Deletes the home node assignment of an application that is being removed. The assignment is kept for the
+   * next `up` if volumes remain, or if the project was migrated from Docker.
+   */
   async #leaveHome(name: string, { keepsVolumes }: { keepsVolumes: boolean }): Promise<void> {
     const { homes } = this.#options.volumeRecords;
     const home = homes.assigned(name);
@@ -884,7 +963,10 @@ export class AppChanges {
     await homes.assign(name, isKept ? { ...home, replicas: {} } : undefined);
   }
 
-  /** Stores files that have changed without an effect on the services, such as in a comment. */
+  /**
+   * Stores Compose files whose changes do not affect the services (an edited comment, for example) in the
+   * existing revision.
+   */
   async #keepProject(
     name: string,
     { key, project }: { key: string; project: Content },
@@ -892,14 +974,17 @@ export class AppChanges {
   ): Promise<void> {
     const { store, garbage } = this.#options;
     const value = store.revision(name, key)!;
-    // During a rollout, its controller writes the revision too.
+    // Skip the update during a rollout, because the rollout's controller also writes the revision.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
     const { added } = store.growthOf(name, { key, value }, [project]);
     using _room = await garbage.reserve(name, { added, contents: [] }, options);
     await store.replaceProject(name, key, project);
   }
 
-  /** Returns the services of a change with their current data. Refuses only a deployment or a rollback. */
+  /**
+   * Returns the services of a change, with their mounts pointed at the volumes that currently hold their
+   * data. Only deployments and rollbacks are checked for data loss and can be rejected.
+   */
   async #guard(
     application: string,
     { services, folders: given, deployed, sources, isChosen = () => true }: Next,
@@ -907,7 +992,8 @@ export class AppChanges {
   ): Promise<Guarded> {
     const known = new AppFolders(this.#options);
     const folders = sources ? known.after(application, { given, action }) : known.ofNodes(application);
-    // No change may lead back to a folder that has become a volume.
+    // If a host directory has been converted to a volume, every change must mount the volume instead of the
+    // outdated directory.
     const all = services.map((each) => withFolderVolumes(each, folders.volumes));
     if (sources === undefined) return { services: all, folders, warnings: [] };
     const chosen = all.filter(({ name }) => isChosen(name));
@@ -999,12 +1085,14 @@ export class AppChanges {
       liveNodes: this.#options.view.liveNodes(),
       newId,
     });
-    // Before the checks of the role, whose remedy would not help.
+    // Check this before the client's role. An error about the role would suggest a remedy that does not fix
+    // this problem.
     checkReleases(name, { ...next.author, store, releases });
     for (const release of releases) {
       const template = release.service!.template!;
       const isStarted = startsReplicas(release, earlier);
-      // A client that covers folders stops their services itself, after its dry run.
+      // Reject a change that would start an inactive service. A client that converts directories to managed
+      // directories has stopped their services itself, so only its dry run is checked.
       if (
         isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
         (isDryRun || !next.folders?.volumes.length)
@@ -1018,7 +1106,8 @@ export class AppChanges {
         checkHostRole(template, client);
         checkEntry(template, { store, application: name, client });
       }
-      // The placer would refuse it too, but only after the rollout has stopped other replicas.
+      // Reject an unpinned image early. The placer would also reject it, but only after the rollout has
+      // stopped other replicas.
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
     }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
@@ -1059,7 +1148,7 @@ export class AppChanges {
 
   #inheritedNames(name: string): InheritedNames {
     const { store, core } = this.#options;
-    // The serving revision counts most, because its replicas have written the data.
+    // The serving revision takes precedence over the desired one, because its replicas wrote the data.
     const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
       .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
     return inheritedNames(name, { stored: store.hostnames(name), releases, instances: core.replicas(name) });
@@ -1080,7 +1169,10 @@ export class AppChanges {
     return { revision, key: record.revision, rollout, bases: [...new Set(bases)], survivors };
   }
 
-  /** Returns the revision to roll back to: revision `number`, or that of {@linkcode earlierRevision} if `number` is 0. */
+  /**
+   * Returns the revision to roll back to: revision `number`, or the result of {@linkcode earlierRevision} if
+   * `number` is 0.
+   */
   #earlier(
     { key: desired, rollout }: Current,
     { name, number, action }: { name: string; number: number; action: string },
@@ -1118,7 +1210,10 @@ export class AppChanges {
   }
 }
 
-/** Selects the services of `deploy`: the declared ones, or `only` some of them beside all others that exist. */
+/**
+ * Selects the services for `deploy`. Normally the declared services replace all existing ones. If `only`
+ * names some services, those are replaced and the others are kept.
+ */
 function replaced(
   declared: readonly Service[],
   { current, only }: { current?: Current; only: readonly string[] },
@@ -1137,7 +1232,10 @@ function updatePolicy({ pullPolicy }: Service): string {
   return pullPolicy === "never" ? pullPolicy : "always";
 }
 
-/** Returns the revision that a change starts from: the desired one or, if its rollout has failed, the serving one. */
+/**
+ * Returns the revision on which a change is based: the desired revision, or the serving revision if the
+ * rollout has failed.
+ */
 function baseOf(current: Current | undefined): AppRevision | undefined {
   return current?.bases[0] ?? current?.revision;
 }
@@ -1164,15 +1262,20 @@ interface Files {
   contents: readonly Content[];
 }
 
-/** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
+/**
+ * Returns the HMAC key for naming an application's file contents: the key of the previous revision, or a new
+ * random key.
+ */
 export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
   return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
 }
 
 /**
- * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
- * workloads, where a digest would let anyone test guesses of a password. The key belongs to the application: one derived from the
- * cluster's secret would change with each revocation, and the next deploy would replace all replicas.
+ * Renames the file contents of a request from their plain digests to an HMAC-SHA-256 of those digests. The
+ * names are published in workload states, where a plain digest would let anyone test guesses of a password.
+ *
+ * Each application has its own key. A key derived from the cluster's secret would change with each
+ * revocation, and the next deploy would then replace all replicas.
  */
 export function withKeyedNames(
   { services, contents }: Files,

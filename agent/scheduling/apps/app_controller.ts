@@ -69,7 +69,10 @@ export interface AppControllerOptions {
   garbage: Pick<AppGarbage, "collect">;
   appVolumes: Pick<AppVolumes, "of">;
   placer: Pick<Placer, "place">;
-  /** Throws `precondition` if the old replica must keep running, because its node could not start the new one. */
+  /**
+   * Throws `precondition` if the old replica's node could not start the new replica. The old replica must
+   * then keep running.
+   */
   checkReplacement(replacement: Replacement): Promise<void>;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
@@ -143,7 +146,8 @@ export class AppController implements Disposable {
       case "start": {
         const { id, request, generation, to, previousNodeId, lostNodeId, isReturning } = step;
         log.info("starting a replica", { application, service: request.replica?.service, id });
-        // After a failed rollout, the serving revision may still have bind mounts of folders that are covered by now.
+        // After a failed rollout, the serving revision may still bind-mount directories that have since
+        // become managed directories. Mount their volumes instead.
         const covered = this.#options.store.folders(application).volumes.filter(({ volume }) =>
           !request.replica?.isGlobal && this.#options.view.holdersOf([volume]).length > 0
         );
@@ -202,9 +206,11 @@ export class AppController implements Disposable {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
     const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
-    // Before the rollout ends, because a rollback that follows at once compares the digests of revisions.
+    // Pin the image digests before marking the rollout as done, because an immediate rollback compares the
+    // digests of revisions.
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
-    // Whoever has removed it meanwhile relies on that no client reaches it.
+    // If an application was removed before it was exposed to clients, the remover relies on no client ever
+    // reaching it. So store no further progress.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
     if (partial !== undefined) await store.putPartial(application, { key: rollout.serving, value: partial });
     await store.putRollout(application, { ...rollout, logs }, before);
@@ -248,7 +254,7 @@ export class AppController implements Disposable {
       const { signal } = deadline;
       return (await this.#options.calls.logs(id, { tail: LOG_LINES, signal })).slice(-MAX_LOG_LENGTH);
     } catch {
-      return ""; // the reason of the failure is known without them
+      return ""; // the logs are optional, because the reason for the failure is already known
     }
   }
 
@@ -268,7 +274,7 @@ export class AppController implements Disposable {
 
 /** Lifetime of the cached ranking of the live nodes, in milliseconds. */
 const RANKING_MS = 1_000;
-/** Number of best-ranked live nodes that can take over an application. */
+/** Only this many live nodes, those ranked highest for an application, can become its controller. */
 const MAX_RANK = 3;
 
 export interface LiveAppsViewOptions {
@@ -346,7 +352,8 @@ export class LiveAppsView implements AppsView {
       const live = this.#options.core.nodes().filter(({ life, kind }) =>
         life === "live" && kind === "hypercore"
       );
-      // A controller must store the progress of its rollouts, and call other nodes. If none can, each does what it can.
+      // A controller must be able to store rollout progress and call other nodes, so prefer nodes that can.
+      // If there are none, rank all live nodes.
       const able = live.filter((node) => !missesRecords(conditionsOf(node)));
       const ids = (able.length > 0 ? able : live).map(({ id }) => id);
       this.#ranking = { nodes: new Rendezvous(ids), atMs: nowMs };

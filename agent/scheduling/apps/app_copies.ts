@@ -23,7 +23,7 @@ export interface AppCopiesOptions {
   core: Pick<ClusterCore, "replicas">;
   volumeRecords: Pick<VolumeRecords, "declaredBy" | "registers">;
   view: Pick<AppsView, "liveNodes">;
-  /** Returns the number of copies that new volumes get unless their workload asks for one. */
+  /** Returns the number of copies that a new volume gets if its workload does not specify a number. */
   defaultCopies: () => number;
 }
 
@@ -37,7 +37,10 @@ export class AppCopies {
     this.#options = options;
   }
 
-  /** Returns the `--copies` that a deployment without that flag has after the revision `before`; zero for none. */
+  /**
+   * Returns the number of copies that a deployment without `--copies` inherits from the revision `before`, or
+   * else from the existing volumes. Returns 0 if there is nothing to inherit.
+   */
   remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): number {
     const application = this.#application;
     const { volumeRecords } = this.#options;
@@ -49,7 +52,7 @@ export class AppCopies {
     );
   }
 
-  /** See {@linkcode withCopies}. */
+  /** Returns the services with the number of volume copies filled in. See {@linkcode withCopies}. */
   apply(
     services: readonly Service[],
     options: { copies: number; earlier: readonly ServiceRelease[] },
@@ -70,8 +73,9 @@ export class AppCopies {
   }
 
   /**
-   * Returns the sentences for the plan of a revision, whose deployment has the flag `given`: what a new `--copies` means, and which volumes
-   * will not get the number that is asked for, also of unchanged services.
+   * Returns the messages about volume copies for a deployment's plan. They explain the effect of a new
+   * `--copies` value (`given`), and warn of volumes that will not get the requested number, including volumes
+   * of unchanged services.
    */
   explain(
     revision: AppRevision,
@@ -114,7 +118,10 @@ export class AppCopies {
     };
   }
 
-  /** Returns the requests of a revision's new replicas for which volumes in use must be copied: into a disk image, or to a needed mirror. */
+  /**
+   * Returns the volume conversions that the revision's new replicas require. A volume in use needs one if its
+   * data must be copied into a disk image or to a required mirror.
+   */
   conversions(revision: AppRevision): EarlyConversion[] {
     const { core, volumeRecords } = this.#options;
     const instances = core.replicas(this.#application);
@@ -152,7 +159,10 @@ export class AppCopies {
     });
   }
 
-  /** Returns a warning for each disk image that gets a second writer, and is therefore mounted again; see `Conversions.remountIfShared`. */
+  /**
+   * Returns a warning for each disk image that gains a second writer and must therefore be remounted; see
+   * `Conversions.remountIfShared`.
+   */
   #newlyShared(revision: AppRevision, before: AppRevision | undefined): string[] {
     const servicesOf = (each?: AppRevision) => each?.services.map(({ service }) => service!) ?? [];
     const modeIn = (each: AppRevision | undefined, name: string) =>
@@ -168,7 +178,7 @@ export class AppCopies {
       );
   }
 
-  /** Returns a warning if the mirrors of the volumes that a revision names would not all get a port. */
+  /** Returns a warning if the nodes have too few ports to mirror all volumes of a revision. */
   #lackOfPorts({ services }: AppRevision): string[] {
     const { volumeRecords, view, defaultCopies } = this.#options;
     const mounted = services.filter(({ replicaIds }) => replicaIds.length > 0).flatMap(({ service }) =>

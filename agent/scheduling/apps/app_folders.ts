@@ -24,8 +24,9 @@ export interface AppFoldersOptions {
 }
 
 /**
- * Tells which folders an application keeps in volumes, and which it leaves out. The record outlives the application, as
- * the volumes do. Callers hold the application's lock. See docs/explanations/files.md.
+ * Reads an application's directory record, which says which host directories are stored in volumes and which
+ * are excluded. Like the volumes, the record outlives the application. Callers must hold the application's
+ * lock. See docs/explanations/files.md.
  */
 export class AppFolders {
   readonly #options: AppFoldersOptions;
@@ -34,7 +35,10 @@ export class AppFolders {
     this.#options = options;
   }
 
-  /** Returns the record as it counts now: with the mounts of the present services, and without what concerns removed volumes. */
+  /**
+   * Returns the application's directory record, updated with the mounts of the current services and without
+   * the entries of removed volumes.
+   */
   of(application: string): Folders {
     const { store, volumeRecords } = this.#options;
     const stored = this.ofNodes(application);
@@ -43,7 +47,7 @@ export class AppFolders {
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
     if (used.length + volumes.length + stored.origins.length + stored.mounts.length === 0) return stored;
-    // Those of a global service end with the id of their node.
+    // The volume names of a global service end with a node id, so also match each name without that suffix.
     const existing = new Set(
       volumeRecords.holders().flatMap(({ name }) => [name, name.replace(/\.[0-9a-f]{8}$/, "")]),
     );
@@ -56,7 +60,8 @@ export class AppFolders {
           ? volumes.some((each) => each.volume === volume)
           : existing.has(volume) || used.includes(volume))
       );
-    // The record of a new volume may still be on its way.
+    // Count the volumes of the serving revision as existing, because the record of a new volume may not have
+    // reached this node yet.
     const served = volumesOf(
       store.revision(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
     );
@@ -67,7 +72,10 @@ export class AppFolders {
     return { ...stored, origins: kept, mounts };
   }
 
-  /** Returns the stored record without the covered folders and backup settings whose volumes were removed. */
+  /**
+   * Returns the stored directory record, without the managed directories and backup settings of volumes that
+   * have been removed.
+   */
   ofNodes(application: string): Folders {
     const { store, volumeRecords } = this.#options;
     const record = store.folders(application);
@@ -92,8 +100,9 @@ export class AppFolders {
   }
 
   /**
-   * Returns the folders after a change that adds the volumes of `given`, and replaces the other paths. Throws `precondition` if
-   * another change has moved one of the folders to another volume.
+   * Returns the directory record after a change: the volumes of `given` are added, and its excluded paths
+   * replace the stored ones. Throws `precondition` if another change has assigned one of the directories to a
+   * different volume.
    */
   after(application: string, { given, action }: { given: Folders | undefined; action: string }): Folders {
     const before = this.of(application);
@@ -108,7 +117,10 @@ export class AppFolders {
   }
 }
 
-/** Throws `precondition` if one of these volumes is an incomplete copy of any application but `own`. */
+/**
+ * Throws `precondition` if one of these volumes is still being seeded with data by an application other than
+ * `own`.
+ */
 export function requireCompleteVolumes(
   volumes: readonly string[],
   { own, ...options }: AppFoldersOptions & { store: Pick<AppStore, "allFolders">; own?: string },
@@ -128,7 +140,10 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
-/** Returns the nodes on which services should start, by service name: where their folders are about to be covered, or else their home. */
+/**
+ * Maps each service's name to the node on which it should start: the node whose directories are about to
+ * become the service's managed directories, or else the home node.
+ */
 export function sourceNodes(
   releases: readonly ServiceRelease[],
   { folders, home }: Pick<Application, "folders"> & { home: HomeNode | undefined },

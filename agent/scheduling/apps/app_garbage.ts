@@ -36,37 +36,42 @@ export interface AppGarbageOptions {
   log: Log;
 }
 
-/** Room for a change of an application. Until its disposal, the contents that the change refers to stay. */
+/**
+ * Space in the record store that is reserved for a change of an application. Until the reservation is
+ * disposed, the file contents that the change refers to are not garbage-collected.
+ */
 export interface Reservation extends Disposable {
-  /** Sentences for the plan of the change. */
+  /** Warnings to show in the plan of the change. */
   warnings: string[];
 }
 
 /**
- * Numbers of earlier revisions that each application keeps in the passes of an eviction. So first go those that a returning member has
- * brought back, and last, only for a change that would be refused otherwise, the one to which `rollback` returns.
+ * How many earlier revisions each application keeps in each successive pass that frees space in the record
+ * store. The first pass deletes only excess revisions, which a rejoining member has brought back. The last
+ * pass also deletes the target of `rollback`, and runs only if a change would otherwise be rejected.
  */
 const SPARED = [MAX_REVISIONS - 1, 1, 0];
 
-/** Result of an eviction: the number of removed revisions, and the room that is still lacking. */
+/** Result of deleting old revisions: how many were deleted, and how much space is still missing. */
 interface Evicted {
   removed: number;
   lack: Room;
 }
 
 interface Search {
-  /** Elements of {@linkcode SPARED}. */
+  /** Number of earlier revisions to keep per application in each pass; a prefix of {@linkcode SPARED}. */
   passes: readonly number[];
   /** Application whose lock the caller holds. */
   locked?: string;
-  /** Whether all other applications keep the revision to which `rollback` returns. */
+  /** Whether applications other than `locked` keep the revision that `rollback` would restore. */
   sparesOthers?: boolean;
   isDryRun?: boolean;
 }
 
 /**
- * Garbage collector for the records of applications. Removes old revisions and their file contents: those beyond the limit of each
- * application, and more while the record store lacks room. core/retention.ts chooses them.
+ * Garbage collector for the records of applications. Deletes old revisions and their file contents when an
+ * application exceeds its limit, or when the record store is short of space. core/retention.ts chooses what
+ * to delete.
  */
 export class AppGarbage {
   readonly #options: AppGarbageOptions;
@@ -79,7 +84,8 @@ export class AppGarbage {
   constructor(options: AppGarbageOptions) {
     this.#options = options;
     options.store.watchRemovals((name, removed) => {
-      // In order, because the contents of a revision are needed only once it is back.
+      // Restore records one at a time and in order, because a file content counts as needed only after its
+      // revision has been restored.
       this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
         options.log.error("cannot restore a deleted record that an application still needs", {
           key: removed.key,
@@ -115,9 +121,12 @@ export class AppGarbage {
   }
 
   /**
-   * Makes room for new records of an application, by removing old revisions if necessary. A dry run only counts them. Throws
-   * `exhausted` with the remedy, and removes nothing, if that is not enough. The caller must hold the application's lock. A client
-   * with a scope cannot take from another application the revision to which `rollback` returns.
+   * Reserves space for the new records of an application, deleting old revisions if necessary. A dry run only
+   * counts those revisions. If deleting would not free enough, deletes nothing and throws `exhausted` with a
+   * remedy.
+   *
+   * The caller must hold the application's lock. For a client with a scope, the revisions that other
+   * applications need for `rollback` are never deleted.
    */
   async reserve(
     name: string,
@@ -135,7 +144,8 @@ export class AppGarbage {
     this.#reserved.add(contents);
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
-    // Removals free no records until their tombstones are evicted.
+    // Only bytes can be freed now. A deleted record counts towards the record limit until a range tombstone
+    // replaces its tombstone.
     const lack = roomOf((quota) => {
       const { used, limit } = store.level(quota);
       const { bytes } = added[quota];
@@ -155,12 +165,13 @@ export class AppGarbage {
     return { warnings: removed > 0 ? [warning] : [], [Symbol.dispose]: () => kept.dispose() };
   }
 
-  /** Removes old revisions until they have freed `lack`. */
+  /** Deletes old revisions until the missing space `lack` has been freed. */
   async #evict(lack: Room, search: Search): Promise<Evicted> {
     let result: Evicted = { lack, removed: 0 };
     for (const spared of search.passes) {
       if (!isLacking(result.lack)) break;
-      // A dry run has removed nothing, and finds the revisions of its earlier passes again.
+      // A dry run deletes nothing, so each pass finds the revisions of the earlier passes again and must
+      // count from zero.
       result = await this.#evictOnce(search.isDryRun ? { lack, removed: 0 } : result, { ...search, spared });
     }
     const count = search.isDryRun ? 0 : result.removed;
@@ -170,7 +181,10 @@ export class AppGarbage {
     return result;
   }
 
-  /** Makes one pass over the applications, beginning with those that take the most. */
+  /**
+   * Makes one pass over the applications to delete old revisions, starting with the applications that use the
+   * most space.
+   */
   async #evictOnce(
     before: Evicted,
     { locked, sparesOthers, isDryRun, spared: least }: Search & { spared: number },
@@ -183,7 +197,8 @@ export class AppGarbage {
       if (!isLacking(result.lack)) break;
       const spared = sparesOthers && name !== locked ? Math.max(least, 1) : least;
       if (spared > 0 && store.names.has(name) && store.revisionCount(name) <= spared + 1) continue;
-      // Revisions are decoded on the way, and the agent must do its other work in between.
+      // Yield to the event loop, because decoding the revisions of many applications would block the agent's
+      // other work.
       await nextTurn();
       const plan = () => this.#evictionOf(name, { lack: result.lack, spared });
       const evict = async () => {
@@ -199,7 +214,10 @@ export class AppGarbage {
     return result;
   }
 
-  /** Returns what an application can give up; undefined if that is nothing. */
+  /**
+   * Returns the revisions and file contents of an application that can be deleted, or undefined if there are
+   * none.
+   */
   #evictionOf(
     name: string,
     options: Pick<EvictionOptions, "lack" | "spared">,
@@ -207,7 +225,8 @@ export class AppGarbage {
     const { store, core, nowMs } = this.#options;
     const holdings = store.holdings(name);
     if (holdings === undefined) return undefined;
-    // A replica of a replaced update may still serve, and restart.
+    // Keep the revisions of all live replicas. A replica from a superseded update may still be serving, and
+    // needs its revision to restart.
     const servingIds = new Set(store.rollout(name)?.value.servingIds);
     const running = core.replicas(name).filter(({ workload }) =>
       !servingIds.has(workload.id) && !hasEnded(workload)
@@ -218,7 +237,7 @@ export class AppGarbage {
     return eviction.revisions.length + eviction.contents.length > 0 ? eviction : undefined;
   }
 
-  /** Runs `work` under the lock of an application, unless that is being changed. */
+  /** Runs `work` while holding the application's lock. Does nothing if the application is being changed. */
   async #whileUnchanged(name: string, work: () => Promise<void>): Promise<void> {
     const lock = await this.#options.locks.take(`app/${name}`, "the removal of old revisions");
     if (lock.kind === "held") return;
@@ -231,8 +250,9 @@ export class AppGarbage {
   }
 
   /**
-   * Stores a removed revision or content again if it is needed. A member that has not learned of the latest change, for example during a
-   * partition, can take it for garbage. Only the node that has made this change restores it.
+   * Stores a deleted revision or file content again if it is still needed. A member that missed the latest
+   * change, for example during a partition, can mistake such a record for garbage. Only the node that made
+   * the latest change restores the record.
    */
   async #restore(name: string, removed: StoredRecord): Promise<void> {
     const { store, nodeId } = this.#options;

@@ -21,11 +21,17 @@ export interface AppHomesOptions {
   store: AppFoldersOptions["store"] & Pick<AppStore, "groupWith" | "allFolders" | "servesWith">;
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
-  /** Reports whether this node is that home, and finds now that the path does not lead to its volume. Records lag by seconds. */
+  /**
+   * Returns whether this node is the home node and the path is currently not backed by its volume. This is
+   * checked locally, because the records lag by seconds.
+   */
   isCutOff?(path: string, home: Home): boolean;
 }
 
-/** Tells users where the files of covered folders are, and when services return home. The applications need not exist. */
+/**
+ * Tells users where the files of managed directories are, and when services will fail back to their home
+ * node. Also works for applications that have been removed.
+ */
 export class AppHomes {
   readonly #options: AppHomesOptions;
 
@@ -33,7 +39,10 @@ export class AppHomes {
     this.#options = options;
   }
 
-  /** Returns undefined for an application without covered folders. */
+  /**
+   * Returns the home node and the state of each managed directory of an application, or undefined if it has
+   * no managed directories.
+   */
   of(application: string): AppHome | undefined {
     const { volumeRecords } = this.#options;
     const home = volumeRecords.homes.nodeOf(application);
@@ -47,7 +56,10 @@ export class AppHomes {
     return folders.length === 0 ? undefined : create(AppHomeSchema, { node, nodeId, isLost, folders });
   }
 
-  /** Returns a sentence for each group without a covered folder that is away from a reachable home. */
+  /**
+   * Returns a message for each group of services that runs away from its reachable home node, saying when the
+   * group will fail back. Groups with a managed directory are left out.
+   */
   absences(application: string): string[] {
     const { core, volumeRecords: { homes } } = this.#options;
     const home = homes.nodeOf(application);
@@ -59,12 +71,15 @@ export class AppHomes {
     });
   }
 
-  /** Returns the quoted command that makes a node the home node of an application, with the project's present path. */
+  /**
+   * Returns the `checkout` command, in quotes, that makes a node the application's home node with the
+   * project's current path.
+   */
   checkoutCommand(application: string): string {
     return checkoutCommand(application, this.#options.store.folders(application).home);
   }
 
-  /** Returns the folders that the other applications have covered. */
+  /** Returns the managed directories of all other applications. */
   sharedWith(application: string): SharedFolder[] {
     const { store, volumeRecords: { homes } } = this.#options;
     const binds = store.releases(application).flatMap(({ service }) =>
@@ -80,7 +95,7 @@ export class AppHomes {
     );
   }
 
-  /** Returns the other applications' volumes that projects have shared in Docker. */
+  /** Returns the volumes of other applications that were shared between projects in Docker. */
   volumesSharedWith(asking: string): SharedVolume[] {
     const { store, volumeRecords: { homes } } = this.#options;
     return [...store.allFolders()].flatMap(([application, stored]) => {
@@ -99,7 +114,10 @@ export class AppHomes {
     });
   }
 
-  /** See `HomeFolderState.absence`. */
+  /**
+   * Returns why a managed directory's files are unavailable on the home node, or "" if they are available.
+   * See `HomeFolderState.absence`.
+   */
   #absence({ path, volume, problem }: HomeFolder, home: Home): string {
     const { core, volumeRecords } = this.#options;
     const holder = volumeRecords.holders(volume).at(0);

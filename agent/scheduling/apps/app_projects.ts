@@ -14,14 +14,20 @@ import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { MAX_PROJECT_BYTES } from "./core/limits.ts";
 
-/** Maximum size of a project with its sent files, bytes. Only one that names the same content many times reaches it. */
+/**
+ * Maximum size of a project including the files sent with it, in bytes. Only a project that refers to the
+ * same content many times can reach this limit.
+ */
 const MAX_ANSWER_BYTES = 16 << 20;
-/** The flags that select a project. Each has a value. */
+/** The command-line flags that select a Compose project. Each takes a value. */
 const PROJECT_FLAGS = ["-f", "--project-directory", "--env-file", "--profile"];
 
 type Store = Pick<AppStore, "content">;
 
-/** Throws `invalid` for a project that no record can hold, or whose arguments would make `checkout` advise another command. */
+/**
+ * Throws `invalid` if a project is too large for a record, or if it has arguments other than {@linkcode
+ * PROJECT_FLAGS}. Such arguments could make `checkout` suggest an arbitrary command.
+ */
 export function checkProject(project: Project | undefined, action: string): void {
   if (project?.arguments.some((word, at) => at % 2 === 0 && !PROJECT_FLAGS.includes(word))) {
     throw refusal(action, "invalid", `its project can only have the flags ${PROJECT_FLAGS.join(", ")}`);
@@ -31,8 +37,9 @@ export function checkProject(project: Project | undefined, action: string): void
 }
 
 /**
- * Returns the project to keep after a deployment that leaves `orphans`. A further Compose file that is deployed alone does not displace
- * the `stored` project. Either way, the result names what it lacks.
+ * Returns the Compose files to store after a deployment that leaves the services `orphans` in place. If an
+ * additional Compose file is deployed on its own, the `stored` project is kept instead of `given`. In both
+ * cases, `missing` in the result names the Compose files that are not included.
  */
 export function projectWithOrphans(
   given: Project,
@@ -47,14 +54,20 @@ export function projectWithOrphans(
   return { ...project, missing: [...new Set([...project.missing, lack])] };
 }
 
-/** Returns a project as a content of its application. No workload can mount a content with such a name. */
+/**
+ * Encodes a project as a stored file content of its application. The name starts with `project-`, so no
+ * workload can mount it.
+ */
 export function projectContent(project: Project, contentKey: Uint8Array): Content {
   const data = toBinary(ProjectSchema, project);
   const digest = `project-${createHmac("sha256", contentKey).update(data).digest("hex").slice(0, 32)}`;
   return create(ContentSchema, { digest, data });
 }
 
-/** Returns the project of a revision with the files that were sent. Throws `not-found` if it has none, `unavailable` if this node lacks it. */
+/**
+ * Returns the Compose project of a revision, including the files that were sent with it. Throws `not-found`
+ * if the revision has no project, and `unavailable` if the files have not reached this node.
+ */
 export function readProject(
   revision: AppRevision,
   { store, action }: { store: Store; action: string },

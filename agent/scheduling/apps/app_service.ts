@@ -148,7 +148,8 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       const known = await changes.folders(application, optionsOf(context));
-      // After a restore, the image of the Compose file can be the one that belongs to the data.
+      // Do not report an image update if a restore has brought back data that belongs to the image named in
+      // the Compose file.
       const dataImages = options.dataImages.of(application);
       const updatedImages = known.folders!.updatedImages.filter(({ service, deployed }) =>
         !dataImages.some((image) => image.service === service && image.imageRef === deployed)
@@ -308,7 +309,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
   };
 }
 
-/** Returns the services that run after a change even if they were stopped: the `named` ones (empty for all), or else the changed ones. */
+/**
+ * Returns the services that a change starts even if they were stopped. These are the `named` services (all if
+ * the list is empty), or the changed services if `named` is undefined.
+ */
 function servicesToStart({ changes }: Plan, named: readonly string[] | undefined): readonly string[] {
   if (named?.length) return named;
   return changes.filter(({ action }) => named !== undefined || action !== "keep").map(({ service }) =>
@@ -317,8 +321,8 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
 }
 
 /**
- * Throws `precondition` if a service mounts another application's volume by its name in Docker. Only `hypercore up` replaces that name,
- * so a request from elsewhere would get an empty volume.
+ * Throws `precondition` if a service mounts another application's volume under the name that the volume had
+ * in Docker. Only `hypercore up` translates that name, so any other client would get an empty volume.
  */
 function refuseSharedVolumes({ name, services }: Application, homes: AppHomes): void {
   const mounted = services.flatMap(({ template }) => template ? requestedVolumes(template) : []);
@@ -348,15 +352,16 @@ function optionsOf(context: HandlerContext) {
 }
 
 /**
- * Throws `denied` if a rollback would give a service a setting that exceeds the scope and that it does not have at present. Another
- * token may have deployed it, and withdrawn it since.
+ * Throws `denied` if a rollback would restore a setting that the client's scope forbids and that the service
+ * does not currently have. A more privileged token may have deployed the setting and later removed it.
  */
 function limitRollback(
   restored: readonly Service[],
   { present, scope }: { present: readonly Service[]; scope: Scope },
 ): void {
   for (const { name, template } of restored) {
-    // The digest was set by nodes, or after a build. The tie is chosen anew for each revision.
+    // Ignore two fields that the client did not choose: nodes or a build set the image digest, and the tie to
+    // the home node is recomputed for each revision.
     const request: VmSpawnRequest = { ...template!, imageDigest: "", homeTie: undefined };
     const kept = present.find((each) => each.name === name)?.template;
     limitRequest(request, {
@@ -366,7 +371,8 @@ function limitRollback(
       isNested: true,
       present: kept,
     });
-    // A rollback restores the template as it was, without the option that the rules have added.
+    // The scope's rules have added a runtime option (requiring KVM). A rollback restores the template
+    // unchanged, without that option, so it must be rejected.
     if (request.runtime !== template!.runtime) {
       throw denied(
         "roll back service",

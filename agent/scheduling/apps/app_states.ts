@@ -63,12 +63,13 @@ export class AppStates {
   }
 
   /**
-   * Returns the application with this name and its revisions, or an empty list if it does not exist. If `application` is empty,
-   * returns all applications without their revisions, ordered by name. Their URLs take the longest, and can be left out.
+   * Returns the application with this name and its revisions, or an empty list if it does not exist. If
+   * `application` is empty, returns all applications without their revisions, ordered by name. Computing URLs
+   * is the slowest part; set `hasUrls` to false to skip it.
    */
   list(application: string, { hasUrls = true } = {}): AppState[] {
     const { store, core } = this.#options;
-    // Made only if there is a mirrored volume, because it lists all nodes.
+    // Computed lazily, because it lists all nodes and only mirrored volumes need it.
     let known: NodeReach | undefined;
     const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
     if (application === "") {
@@ -79,7 +80,10 @@ export class AppStates {
     return [{ ...state, revisions: this.#revisions(application) }];
   }
 
-  /** Returns the services that are down for longer than an update explains. Must be called after each change of an application. */
+  /**
+   * Returns the services that have been down for longer than an update should take. Must be called after each
+   * change of an application.
+   */
   trackDowntimes(name: string): Trouble[] {
     const { store, core } = this.#options;
     const rollout = store.rollout(name)?.value;
@@ -105,7 +109,8 @@ export class AppStates {
       renewedVolumes: this.#renewedVolumes(name, release),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
     }));
-    // Records arrive in any order, so the end of a rollout can be here before its revision.
+    // Records arrive in any order, so this node may learn that a rollout has finished before it has received
+    // the revision.
     const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
     const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
     const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : lasting;
@@ -153,7 +158,10 @@ export class AppStates {
     });
   }
 
-  /** Returns `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes. */
+  /**
+   * Returns the existing anonymous volumes that are nested in other mounts of a service, for
+   * `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes.
+   */
   #renewedVolumes(application: string, release: ServiceRelease): string[] {
     const targets = nestedAnonymousTargets(release.service!, application);
     if (targets.length === 0) return [];
@@ -162,7 +170,7 @@ export class AppStates {
       .filter((name) => this.#options.volumeRecords.holders(name).length > 0);
   }
 
-  /** Describes the copies of a mirrored volume; empty for another one. */
+  /** Describes the copies of a mirrored volume. Returns "" if the volume is not mirrored. */
   #copiesOf(volumeId: string, reach: NodeReach): string {
     const register = this.#options.volumeRecords.get(volumeId);
     if (register === undefined || !isMirrored(register)) return "";
@@ -180,7 +188,8 @@ export class AppStates {
     const problems = new Map(rollout?.failures.map(({ revision, problem }) => [revision, problem]));
     return revisions.map(({ key, value }) => {
       const problem = problems.get(key) ?? "";
-      // A failed revision was taken back, so its successor changes the one before it.
+      // Skip failed revisions. They were rolled back, so a revision's changes are relative to the last
+      // predecessor that did not fail.
       const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
       const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
       const failure = numberOf(key) === numberOf(rollout?.serving ?? "") && isPartial(rollout!.serving)
@@ -201,15 +210,16 @@ export class AppStates {
 }
 
 /**
- * Returns the sentences to append to the reason of a failed rollout: which services keep their new version, and the way back. Empty
- * if everything is undone.
+ * Returns the text to append to the error of a failed rollout: which services keep their new version, and how
+ * to roll them back. Returns "" if the rollout was undone completely.
  */
 export function keptText(
   application: string,
   { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
 ): string {
   const rollout = store.rollout(application)?.value;
-  // A move from Docker that fails is removed as a whole.
+  // Nothing is kept after a failed migration from Docker (`isWithheld`), because the whole application is
+  // removed.
   if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
   const serving = store.revision(application, rollout.serving);
   const complete = lastComplete(rollout.serving, serving);
@@ -241,7 +251,7 @@ export function keptText(
     "which starts the old version on the data as it is then";
 }
 
-/** Returns the status of an application without troubles. */
+/** Returns the status of an application that has no problems: "running", "partly stopped" or "stopped". */
 function activityOf(services: readonly ServiceState[], observed: Observed): string {
   if (services.every(({ stopped }) => stopped === 0)) return "running";
   const runs = services.flatMap(({ workloadIds }) => workloadIds).some((id) => {
@@ -251,7 +261,10 @@ function activityOf(services: readonly ServiceState[], observed: Observed): stri
   return runs ? "partly stopped" : "stopped";
 }
 
-/** Returns the status that an application has whatever its replicas do; undefined if they decide. */
+/**
+ * Returns the status that follows from an application's records alone, or undefined if the status depends on
+ * the replicas.
+ */
 function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
   if (record.isRemoving) return "removing";
   if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
@@ -289,7 +302,10 @@ export interface AppUrlsOptions {
   settings: { readonly current: { baseDomain: string } };
   /** Returns this node's IP address in the cluster. */
   ownAddress: () => string;
-  /** If given, URLs have it in place of this node's address, because it outlives the node. */
+  /**
+   * If set, URLs use this floating address instead of the node's own address, because it still works after
+   * the node fails.
+   */
   floatingAddress?: string;
 }
 
@@ -301,7 +317,7 @@ export class AppUrls {
     this.#options = options;
   }
 
-  /** Returns the fields of a `RolloutOutcome` that say where an application is reached. */
+  /** Returns the fields of a `RolloutOutcome` that tell the user where to reach the application. */
   outcome(application: string): Pick<RolloutOutcome, "urls" | "nodeHost" | "unregisteredDomain"> {
     return { urls: this.of(application), ...this.#hosts() };
   }
@@ -313,9 +329,11 @@ export class AppUrls {
   }
 
   /**
-   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain or route, and for each service one of its HTTP
-   * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name. Names below
-   * an unregistered base domain are given only where neither a domain nor an address leads to the service.
+   * Returns the URLs of the serving revision, or of the first revision while it is being rolled out. There is
+   * one URL per domain or route and, for each service, one for an HTTP port and one for a published TCP port.
+   *
+   * If only one service has TCP ports, it uses the application's name as its host name. A name under an
+   * unregistered base domain is returned only if the service cannot be reached by a domain or an IP address.
    */
   of(application: string): string[] {
     const { store, manager, floatingAddress } = this.#options;
@@ -352,7 +370,7 @@ export class AppUrls {
         ];
       }
       if (unregisteredDomain === "") return [...[...domains, ""].map(urlOf), ...direct];
-      // A port of its own answers for any host.
+      // A port that is dedicated to the service accepts any Host header, so the URL can use an IP address.
       const own = { ports: ports.filter(({ hostPort }) => ownPorts.includes(hostPort)), ownPorts };
       const proxied = [
         ...domains.map(urlOf),
@@ -363,7 +381,10 @@ export class AppUrls {
   }
 }
 
-/** Every host name of the nodes leads to a port that is published on all addresses. */
+/**
+ * Returns whether a TCP port is published on all addresses, and can therefore be reached through any host
+ * name of the nodes.
+ */
 function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
   return protocol === "tcp" && hostAddress === undefined;
 }
