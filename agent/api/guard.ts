@@ -12,16 +12,22 @@ export interface GuardPolicy {
    * required. `mod.ts` implements it with {@linkcode localToken} and `tokens/mod.ts`.
    */
   principalOf?: (token: string) => Principal | undefined;
-  /** Reports whether a token is refused only because a revoked node created it. */
+  /**
+   * Reports whether a token is quarantined, that is, refused only because the node that created it has been
+   * revoked.
+   */
   isSuspended?: (token: string) => boolean;
   /**
    * Returns the API token that a request's browser session contains (see `http/logins.ts`); undefined if the request has
    * no valid session.
    */
   tokenOfSession?: (auth: AuthHeaders) => string | undefined;
-  /** Absent if calls are not limited. */
+  /** Rate limits for each token. Absent if calls are not limited. */
   limits?: Pick<CallLimits, "admit">;
-  /** Absent if clients cannot lose their access. */
+  /**
+   * Tracks calls in progress, so that they can be aborted when a token becomes invalid. Absent if clients
+   * cannot lose access.
+   */
   openCalls?: Pick<OpenCalls, "hold">;
   /** Host names and addresses that are accepted in the Host header, in lower case. Loopback is always accepted. */
   hosts: ReadonlySet<string>;
@@ -39,7 +45,10 @@ export interface AuthHeaders {
   sessionKey?: string | null;
 }
 
-/** Collects the headers for the authorization of a request. `header` returns a header by its name in lower case. */
+/**
+ * Collects the headers that are needed to authorize a request. `header` looks up a request header by
+ * lower-case name.
+ */
 export function authHeaders(
   host: string | undefined,
   header: (name: string) => string | string[] | undefined,
@@ -65,16 +74,16 @@ export interface AccessRefusal {
 }
 
 export interface Access {
-  /** Absent if the request is accepted. */
+  /** Why the request is refused. Absent if the request is accepted. */
   refusal?: AccessRefusal;
   /** The authenticated client; absent if its token is missing or invalid, or if the call needs no authorization. */
   principal?: Principal;
 }
 
 /**
- * Authorizes a request by its headers. Refuses requests with an unknown name in the Host header (DNS rebinding), cross-origin
- * requests (CSRF), missing or invalid tokens, tokens whose role or scope does not permit the call, and calls beyond the limits of
- * their token.
+ * Authorizes a request based on the headers. A request is refused if the Host header has an unknown name (DNS
+ * rebinding), if it is cross-origin (CSRF), if the token is missing or invalid, if the token's role or scope
+ * does not permit the call, or if the token exceeds a rate limit.
  */
 export function authorize(
   auth: AuthHeaders,
@@ -100,10 +109,13 @@ export function authorize(
   return reason === undefined ? { principal } : { principal, refusal: { kind: "limit", reason } };
 }
 
-/** Error message of a call whose client has lost its access. */
+/** Error message for a call that is aborted because the client's token or login is no longer valid. */
 export const ACCESS_LOST = "Cannot go on: the API token or the login is no longer valid";
 
-/** Adds an authorized request to the open calls. Returns undefined if its client cannot lose its access. */
+/**
+ * Registers an authorized request as an open call, which is aborted if the client's token or login becomes
+ * invalid. Returns undefined if the client cannot lose access.
+ */
 export function holdCall(
   auth: AuthHeaders,
   policy: GuardPolicy,

@@ -45,7 +45,10 @@ import { wrongProtocol } from "./wrong_protocol.ts";
 const PIECE_BYTES = 65_536;
 /** Maximum timeout that a client may set for a call, milliseconds. */
 export const MAX_DEADLINE_MS = 24 * 3_600_000;
-/** Time in which a call whose client has lost its access can end with an error, milliseconds. Then it is reset. */
+/**
+ * When a client loses access, each open call has this many milliseconds to deliver an error response before
+ * the stream is reset.
+ */
 const LAST_WORD_MS = 30_000;
 
 type Request = IncomingMessage | Http2ServerRequest;
@@ -68,7 +71,7 @@ export interface ApiHandlerOptions {
   log: Log;
   /** Receives the outcome of each call. */
   count: (outcome: CallOutcome) => void;
-  /** Ends all calls on abort. */
+  /** Aborting this signal cancels all calls. */
   shutdown: AbortSignal;
 }
 
@@ -186,7 +189,8 @@ async function answer(
 }
 
 /**
- * Holds a call until its response is closed. Returns a signal that aborts with the error for the client when that has lost its access.
+ * Keeps a call registered as open until the response closes. Returns a signal that aborts when the client
+ * loses access. The abort reason is the error to send to the client.
  */
 function endWith(call: OpenCall, response: Response): AbortSignal {
   const access = new AbortController();

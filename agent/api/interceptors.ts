@@ -17,7 +17,10 @@ import { ACCESS_LOST } from "./guard.ts";
 /** Rules of all methods that the API serves, by `callName`. */
 export type AccessTable = ReadonlyMap<string, MethodRule & { fields: FieldRules }>;
 
-/** Collects the rules of services. Throws an Error if a method has none or is served twice, so that the agent does not start. */
+/**
+ * Collects the access rules of all services. Throws an Error if a method has no rule or is served twice,
+ * which keeps the agent from starting.
+ */
 export function accessTable(apis: readonly ClientApi[]): AccessTable {
   const table = new Map<string, MethodRule & { fields: FieldRules }>();
   for (const { service, access, fields } of apis) {
@@ -33,7 +36,10 @@ export function accessTable(apis: readonly ClientApi[]): AccessTable {
   return table;
 }
 
-/** Returns an interceptor that checks each request of clients with a scope, and filters the responses. */
+/**
+ * Returns an interceptor that restricts the requests of scoped clients to their scope, and filters the
+ * responses.
+ */
 export function limitToScopes(table: AccessTable): Interceptor {
   return (next) => async (request) => {
     const scope = request.contextValues.get(CLIENT)?.scope;
@@ -50,7 +56,10 @@ export function limitToScopes(table: AccessTable): Interceptor {
   };
 }
 
-/** Returns an interceptor that lets only administrators ask for workloads with host privileges, or enter them, and no token mount a project. */
+/**
+ * Returns an interceptor that allows only administrators to start workloads with host privileges or to run
+ * commands in such workloads. It also keeps every API token from mounting a project's host paths.
+ */
 export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interceptor {
   return (next) => (request) => {
     const client = request.contextValues.get(CLIENT)?.principal;
@@ -60,7 +69,8 @@ export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interc
       for (const message of allMessages(whole, request.method.input)) {
         if (isMessage(message, VmSpawnRequestSchema)) {
           checkHostRole(message, client);
-          // What an application may mount depends on its record, which is read under its lock.
+          // Applications are checked later, because the mounts that an application may use depend on the
+          // stored record, which is read under the application's lock.
           if (request.service !== AppService) checkSpawn(message, { store: view.apps, client });
         }
         if (!entersWorkload || isAdmin(client) || !("id" in message)) continue;
@@ -73,8 +83,9 @@ export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interc
 }
 
 /**
- * Returns the id of a workload that a client without the role `admin` may enter. The call must use that, because a name could belong to
- * another workload by then. Throws `denied` or `not-found`.
+ * Checks that a client without the role `admin` may run commands in a workload, and returns the workload's
+ * id. The caller must use this id, because the name could belong to another workload by then. Throws `denied`
+ * or `not-found`.
  */
 export function unprivilegedWorkload(
   idOrName: string,
@@ -90,7 +101,10 @@ export function unprivilegedWorkload(
   );
 }
 
-/** Returns an interceptor that refuses new data while the node's disk is full, and makes room for the calls that free space. */
+/**
+ * Returns an interceptor that rejects calls that store data while the node's disk is full. Before a call that
+ * frees disk space, it releases ballast so that the call can proceed.
+ */
 export function guardDisk(
   table: AccessTable,
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">,
@@ -103,7 +117,10 @@ export function guardDisk(
   };
 }
 
-/** Returns an interceptor that refuses changes of applications on a node that the others take for failed because of its link. */
+/**
+ * Returns an interceptor that rejects changes to applications while this node's network link is so faulty
+ * that the other nodes treat the node as failed.
+ */
 export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseLink">): Interceptor {
   return (next) => async (request) => {
     if (
@@ -119,7 +136,10 @@ export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseL
   };
 }
 
-/** Returns an interceptor that adds a warning to the responses of overridable calls while this node reaches no majority. */
+/**
+ * Returns an interceptor that adds a warning to the response if this node cannot reach a majority or has a
+ * faulty link. It applies to calls whose changes the rest of the cluster could later override.
+ */
 export function warnOfMinority(
   table: AccessTable,
   core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "headcount">,
@@ -143,19 +163,23 @@ export function warnOfMinority(
   };
 }
 
-/** Context key of a signal that aborts when the client of a call has lost its access; see `OpenCalls`. */
+/**
+ * Context key of a signal that aborts when the client's token or login becomes invalid during a call; see
+ * `OpenCalls`.
+ */
 export const ACCESS_ENDED = createContextKey<AbortSignal | undefined>(undefined, {
   description: "end of the client's access",
 });
 
-/** Returns the error with which a call ends when its client has lost its access. */
+/** Returns the error for a call that is aborted because the client's token or login is no longer valid. */
 export function accessLost(): ConnectError {
   return new ConnectError(ACCESS_LOST, Code.Unauthenticated);
 }
 
 /**
- * Returns an interceptor that passes no message in either direction once the client has lost its access. A client can hold its
- * request back until then, and not every method heeds its signal.
+ * Returns an interceptor that blocks all messages in both directions once the client has lost access. This is
+ * needed because a client can delay sending a request until after the revocation, and not every method checks
+ * the abort signal.
  */
 export function stopAtLostAccess(): Interceptor {
   return (next) => async (request) => {
@@ -176,7 +200,10 @@ export function stopAtLostAccess(): Interceptor {
   };
 }
 
-/** Not a generator, whose `return` would wait for a pending message. */
+/**
+ * Calls `check` whenever a request message arrives. This is not a generator, because a generator's `return`
+ * would wait for a pending message.
+ */
 function checkedRequests<T>(messages: AsyncIterable<T>, check: () => void): AsyncIterable<T> {
   return {
     [Symbol.asyncIterator]() {
@@ -199,6 +226,6 @@ async function* checkedResponses<T>(messages: AsyncIterable<T>, check: () => voi
     check();
     throw error;
   }
-  // Streams of events end without an error when their signal aborts.
+  // Checks once more, because an aborted event stream finishes without throwing an error.
   check();
 }

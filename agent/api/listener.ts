@@ -13,18 +13,21 @@ import type { ApiHandler } from "./handler.ts";
 
 /** Maximum number of connections to the API port. At the limit, an unauthenticated connection is evicted. */
 export const MAX_CONNECTIONS = 1_024;
-/** Maximum number of concurrent calls per HTTP/2 connection. The client queues further ones. */
+/** Maximum number of concurrent calls per HTTP/2 connection. The client queues any further calls. */
 export const MAX_CONCURRENT_STREAMS = 128;
 /**
- * Timeout for the first bytes of a connection, its TLS handshake, and the headers of a request, milliseconds. The connection is
- * then closed.
+ * Timeout for the first bytes of a connection, the TLS handshake, and the headers of a request, in
+ * milliseconds. On timeout, the connection is closed.
  */
 export const HEAD_TIMEOUT_MS = 10_000;
-/** Idle timeout of a connection without calls, milliseconds. It is then closed. */
+/** A connection without calls is closed after this many milliseconds. */
 export const IDLE_TIMEOUT_MS = 300_000;
-/** Maximum size of all headers of a request, bytes. Larger ones get 431. */
+/** Maximum total size of a request's headers, in bytes. Larger headers are rejected with 431. */
 export const MAX_HEADER_BYTES = 16_384;
-/** Flow control window of a call and of a connection, bytes. With HTTP/2's default of 64 KiB, uploads mostly wait. */
+/**
+ * HTTP/2 flow control window of a call and of a connection, in bytes. With the default of 64 KiB, uploads
+ * spend most of the time waiting.
+ */
 const WINDOW_BYTES = 1 << 20;
 /** Drain timeout: maximum time for in-flight calls to complete when the agent stops, in milliseconds. */
 const CLOSE_MS = 1_000;

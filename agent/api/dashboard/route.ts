@@ -18,7 +18,7 @@ export function useRoute(): Route {
   useEffect(() => {
     const changed = () => setRoute(currentRoute());
     addEventListener("hashchange", changed);
-    // Effects run after the first paint, so a click may have come already.
+    // Effects run after the first paint, so the route may have changed before the listener was added.
     changed();
     return () => removeEventListener("hashchange", changed);
   }, []);

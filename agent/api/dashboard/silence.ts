@@ -1,9 +1,13 @@
-/** Silence after which a stream counts as broken, milliseconds. The agent sends a message at least every five seconds. */
+/**
+ * A stream counts as broken after this many milliseconds without a message. The agent sends a message at
+ * least every five seconds.
+ */
 export const SILENCE_MS = 15_000;
 
 /**
- * Yields the messages of a stream, and aborts it when none has come for {@linkcode SILENCE_MS}. A machine that loses its power closes
- * no connection, so the browser would otherwise show its last state for ever. Throws the error of the stream.
+ * Yields the messages of a stream, and aborts the stream if no message arrives for {@linkcode SILENCE_MS}. A
+ * machine that loses power does not close connections, so the browser would otherwise show stale data
+ * forever. Errors of the stream are rethrown.
  */
 export async function* untilSilent<T>(
   open: (signal: AbortSignal) => AsyncIterable<T>,

@@ -18,7 +18,7 @@ const FILES: Readonly<Record<string, { file: string; type: string }>> = {
   "/dashboard.svg": { file: "dashboard.svg", type: "image/svg+xml" },
 };
 
-/** Entry points of the bundles among them. */
+/** Source entry point of each script bundle of the dashboard. */
 const BUNDLES: Readonly<Record<string, string>> = {
   "dashboard.js": "mod.tsx",
   "dashboard.emulator.js": "emulator.ts",
@@ -34,13 +34,13 @@ export const DASHBOARD_ACCESS: Readonly<Record<string, AccessRule>> = {
   "/logout": { role: "none" },
 };
 
-/** Browser sessions, and the one-time codes that open them. */
+/** The browser sessions, and the one-time codes with which a browser can log in. */
 export interface Logins {
   sessions: BrowserSessions;
   codes: LoginCodes;
 }
 
-/** The authorized client of a request, and the token with which it logs in. */
+/** Hono variables of a request: the authorized client, and the API token of a login request. */
 interface Env {
   Variables: { client?: Principal; token?: string };
 }
@@ -59,7 +59,8 @@ export function dashboardRoutes(logins: Logins | undefined): Hono<Env> {
   app.post("/login", async (c) => {
     const { token, client } = c.var;
     if (token === undefined || client === undefined || logins === undefined) return c.json({ key: "" });
-    // The browser forgets its previous session, and could not close it later.
+    // Closes the browser's previous session now, because the browser is about to overwrite the key that is
+    // needed to close it.
     await logins.sessions.close(sessionKeyOf(c), originOf(c));
     const { key, cookie } = await logins.sessions.open(token, { ...originOf(c), client: client.name });
     return c.json({ key }, 200, { "set-cookie": cookie });
@@ -104,7 +105,7 @@ function originOf(c: Context) {
 /** A static file of the dashboard. */
 export interface Page {
   headers: Record<string, string>;
-  /** Compressed with gzip. */
+  /** The file's content, compressed with gzip. */
   body: Uint8Array<ArrayBuffer>;
 }
 
@@ -177,7 +178,7 @@ async function readSource(file: string): Promise<Uint8Array> {
   if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, folder));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["bundle", "--quiet", "--platform", "browser", BUNDLES[file]],
-    cwd: folder, // Deno looks there for its configuration.
+    cwd: folder, // Deno looks for its configuration file in the working directory.
   }).output();
   if (!success) throw new Error(`Cannot bundle the dashboard: ${Buffer.from(stderr)}`);
   return stdout;

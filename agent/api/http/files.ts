@@ -1,4 +1,4 @@
-/** `GET` and `PUT` of one file of a workload, with its bytes as the body. */
+/** HTTP `GET` and `PUT` of a single file inside a workload. The HTTP body is the file's raw content. */
 
 import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
@@ -9,25 +9,29 @@ import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_f
 import { HttpError } from "./http_error.ts";
 
 /**
- * Maximum time that an upload waits for its client's next bytes, milliseconds. A client whose machine is gone closes no
- * connection, and would keep one of the node's file transfers even after its workload is removed. After this time, the upload
- * ends with 408.
+ * Maximum time that an upload waits for the client's next bytes, in milliseconds, before failing with 408. A
+ * client whose machine has died does not close the connection, and would otherwise occupy one of the node's
+ * file transfer slots even after the workload is removed.
  */
 export const MAX_UPLOAD_PAUSE_MS = 60_000;
 
-/** The content is a workload's, and this port also serves the dashboard. So no browser may show it as a page. */
+/**
+ * Headers that keep browsers from rendering a downloaded file. The content comes from a workload, and must
+ * not run on the same origin as the dashboard.
+ */
 const DOWNLOAD_HEADERS = {
   "content-type": "application/octet-stream",
   "content-disposition": "attachment",
   "x-content-type-options": "nosniff",
   "cache-control": "no-store",
-  // So that a client notices a body that ends early.
+  // Closing the connection lets the client detect a truncated body.
   "connection": "close",
 };
 
 /**
- * Answers with a file. A failure after its first part closes the connection before the announced length. `open` is disposed when the
- * response has ended, or `call.signal` aborts.
+ * Responds with the content of a workload's file. If reading fails after the first chunk, the connection is
+ * closed before the announced length is reached. `open` is disposed when the response is complete or
+ * `call.signal` aborts.
  */
 export async function download(
   files: Pick<SingleFiles, "get">,
@@ -39,7 +43,7 @@ export async function download(
     call.signal.removeEventListener("abort", end);
     over.abort(call.signal.reason);
     open[Symbol.dispose]();
-    // The client has its answer, or has left.
+    // Errors are ignored, because the client already has the response or has disconnected.
     await parts.return(undefined).catch(() => {});
   };
   const next = () =>
@@ -55,7 +59,7 @@ export async function download(
   const body = new ReadableStream<Uint8Array>({
     start: (controller) => controller.enqueue(data),
     async pull(controller) {
-      // Hono would print an error of the stream with its stack.
+      // Catches the error here, because Hono would print a stream error with a stack trace.
       const part = await next().catch((error) =>
         log.debug("a download was interrupted", { error: String(error) })
       );
@@ -68,7 +72,10 @@ export async function download(
   return new Response(body, { headers });
 }
 
-/** Stores the body of a request as a file. Refuses one of an unknown or excessive length before it reads anything. */
+/**
+ * Stores the body of a request as a file in a workload. A body of unknown or excessive length is rejected
+ * before anything is read.
+ */
 export async function upload(
   files: Pick<SingleFiles, "put">,
   { call, request }: { call: FileCall; request: Request },
@@ -94,7 +101,10 @@ export async function upload(
   return new Response(null, { status: 204 });
 }
 
-/** Yields `chunks`, and calls `onStall` if one takes too long. The time that the consumer takes does not count. */
+/**
+ * Yields `chunks`, and calls `onStall` if the next chunk takes too long to arrive. Time spent by the consumer
+ * does not count.
+ */
 async function* watchPauses(
   chunks: AsyncIterable<Uint8Array>,
   onStall: () => void,
@@ -126,7 +136,10 @@ const STATUSES: Readonly<Record<RuntimeErrorCode, HttpError["status"]>> = {
   timeout: 504,
 };
 
-/** Gives a `RuntimeError` the status of its kind, and returns other errors unchanged. The paths of the Go original answer 400 to all. */
+/**
+ * Converts a `RuntimeError` to an `HttpError` with the matching status, and returns other errors unchanged.
+ * The paths inherited from the upstream Go project respond with 400 to all errors instead.
+ */
 export function withStatus(error: unknown): unknown {
   if (!(error instanceof RuntimeError)) return error;
   const isFull = error.code === "exhausted" && isDiskFull(error);

@@ -39,7 +39,7 @@ export class BrowserSessions {
     this.#nowMs = nowMs;
   }
 
-  /** Opens a session for the client with the name `client` and a valid token. */
+  /** Opens a browser session for the client named `client`. `token` must be a valid API token. */
   async open(
     token: string,
     { client, host, isSecure }: { client: string; host: string; isSecure: boolean },
@@ -54,7 +54,10 @@ export class BrowserSessions {
     return { cookie: setCookie({ host, isSecure, value, maxAgeMs: MAX_SESSION_MS }), key };
   }
 
-  /** Ends the session with a key, if it is open. Returns a `Set-Cookie` header that deletes the session cookie. */
+  /**
+   * Closes the session with the given key, if it is open. Returns a `Set-Cookie` header that deletes the
+   * session cookie.
+   */
   async close(key: string, { host, isSecure }: { host: string; isSecure: boolean }): Promise<string> {
     await this.#list.remove(key);
     return setCookie({ host, isSecure, value: "", maxAgeMs: 0 });
@@ -102,23 +105,31 @@ function readCookie(header: string, name: string): string | undefined {
 
 /** Name of the file with the open browser sessions in the data directory. */
 export const SESSIONS_FILE = "sessions.json";
-/** Maximum number of open browser sessions of one token on a node. Beyond it, its oldest one ends. */
+/**
+ * Maximum number of open browser sessions per token on a node. At the limit, a new login closes the token's
+ * oldest session.
+ */
 export const MAX_BROWSER_SESSIONS = 32;
 
-/** Client and end of a session, in milliseconds since the epoch. */
+/** The client that owns a session, and the session's expiry time in milliseconds since the epoch. */
 interface Session {
   client: string;
   expiresAtMs: number;
 }
 
-/** The open browser sessions, by a hash of their key. A session that is not listed is invalid. */
+/**
+ * The open browser sessions, indexed by a hash of the session key. A session that is not listed is invalid.
+ */
 export class SessionList {
   readonly #sessions = new Map<string, Session>();
   #file: { dataDir: string; log: Log } | undefined;
   readonly #saving = new Mutex();
   #isChanged = false;
 
-  /** Returns a list that survives restarts of the agent. If its file cannot be read, browsers must log in again. */
+  /**
+   * Loads the session list from a file, so that sessions survive restarts of the agent. If the file cannot be
+   * read, browsers must log in again.
+   */
   static async open(dataDir: string, log: Log): Promise<SessionList> {
     const list = new SessionList();
     list.#file = { dataDir, log };
@@ -135,7 +146,7 @@ export class SessionList {
     return list;
   }
 
-  /** Reports whether the session with a key is open at a time. */
+  /** Reports whether the session with the given key is open at `nowMs`. */
   has(key: string, nowMs: number): boolean {
     return (this.#sessions.get(idOf(key))?.expiresAtMs ?? 0) > nowMs;
   }
@@ -149,7 +160,10 @@ export class SessionList {
     return this.#save();
   }
 
-  /** Removes a session at once. Resolves when a restart cannot bring it back; throws an Error if that is not certain. */
+  /**
+   * Removes a session immediately. Resolves once the removal is durable, and throws an Error if a restart
+   * could still bring the session back.
+   */
   async remove(key: string): Promise<void> {
     if (this.#sessions.delete(idOf(key))) await this.#save();
   }
@@ -174,7 +188,8 @@ export class SessionList {
         },
       );
       this.#isChanged = true;
-      // The old file may list a closed session. A removal also works on a full disk.
+      // Deletes the outdated file, because it may list a session that has been closed. Deleting works even on
+      // a full disk.
       await Deno.remove(path).catch((error) => {
         if (!(error instanceof Deno.errors.NotFound)) throw error;
       });
@@ -189,7 +204,9 @@ function idOf(key: string): string {
 
 /** Lifetime of a login code, in milliseconds. */
 export const MAX_CODE_MS = 300_000;
-/** Maximum number of unused login codes of one token. Beyond it, its oldest one is evicted. */
+/**
+ * Maximum number of unused login codes per token. At the limit, a new code replaces the token's oldest code.
+ */
 export const MAX_CODES = 100;
 const CODE_BYTES = 24;
 
@@ -202,7 +219,10 @@ export class LoginCodes {
     this.#nowMs = nowMs;
   }
 
-  /** Returns a new code for the valid API token of the client with the name `client`. */
+  /**
+   * Returns a new one-time login code that stands for `token`, a valid API token of the client named
+   * `client`.
+   */
   create(token: string, client: string): string {
     const nowMs = this.#nowMs();
     for (const [code, { expiresAtMs }] of this.#codes) if (expiresAtMs <= nowMs) this.#codes.delete(code);

@@ -1,6 +1,6 @@
 /**
- * The HTTP port of an agent: the JSON API of the Go original, health checks, metrics and an OpenAPI document.
- * It also serves the files of the dashboard and logs browsers in (dashboard.ts, logins.ts).
+ * The HTTP port of an agent: the JSON API of the upstream Go project, health checks, metrics and an OpenAPI
+ * document. It also serves the files of the dashboard and logs browsers in (dashboard.ts, logins.ts).
  * server.ts opens the port, and passes the API calls of the dashboard to the handler of the API port.
  */
 
@@ -37,7 +37,7 @@ import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 
-/** Maximum size of a request body, bytes. A larger one gets 413. */
+/** Maximum size of a request body, in bytes. A larger body is rejected with 413. */
 export const MAX_BODY_BYTES = 1 << 20;
 
 export interface HttpAppOptions {
@@ -66,7 +66,10 @@ export interface Bindings {
   host: string;
   /** Aborts if the client disconnects before the end of the response. */
   signal: AbortSignal;
-  /** Called with the name of its token once the client is authorized. Not called for paths that need no token. */
+  /**
+   * Called with the name of the client's token once the client is authorized. Not called for paths that need
+   * no token.
+   */
   accepted: (name: string) => void;
 }
 
@@ -77,11 +80,14 @@ interface Env {
     client?: Principal;
     /** The objects that the client may see and change. */
     scope: Scope | undefined;
-    /** Aborts if the client disconnects or loses its access. */
+    /** Aborts if the client disconnects or loses access. */
     signal: AbortSignal;
-    /** Aborts if the client loses its access; absent if it cannot. */
+    /** Aborts if the client's token or login becomes invalid. Absent if that cannot happen. */
     ended?: AbortSignal;
-    /** Keeps the request among the client's open calls until its handler returns, unless that moves it. */
+    /**
+     * Keeps the request registered as an open call of the client until the handler returns. A handler that
+     * streams can take over the registration with `move()`.
+     */
     held: DisposableStack;
     /** Token with which a browser logs in. */
     token?: string;
@@ -116,7 +122,10 @@ const TAIL: QueryParameter = {
   schema: { type: "integer", minimum: 0 },
 };
 
-/** Routes by their path. The router, the access rules and the OpenAPI document are all derived from them. */
+/**
+ * The routes of the HTTP API, by path. The router, the access rules and the OpenAPI document are all derived
+ * from this table.
+ */
 const ROUTES: Readonly<Record<string, Route>> = {
   "/spawn": {
     summary: "Start a workload",
@@ -139,8 +148,9 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/stop": {
     summary: "Stop and remove a workload",
-    // GET also stops a workload, as in the Go original. This does not allow CSRF through links and images on other sites: such
-    // requests are refused because of their Sec-Fetch-Site header or the missing token.
+    // GET also stops a workload, as in the upstream Go project. This does not allow CSRF through links and
+    // images on other sites: such requests are refused because of the Sec-Fetch-Site header or the missing
+    // token.
     methods: ["POST", "GET", "DELETE"],
     access: { role: "operate", scope: "request", recorded: { fields: ["id"] } },
     query: [ID],
@@ -222,7 +232,7 @@ export const HTTP_ACCESS: Readonly<Record<string, AccessRule>> = {
   ...DASHBOARD_ACCESS,
 };
 
-/** Returns the app that authorizes requests, and answers those for the {@linkcode ROUTES} and the dashboard. */
+/** Returns the Hono app that authorizes requests, and serves the {@linkcode ROUTES} and the dashboard. */
 export function httpApp(options: HttpAppOptions): Hono<Env> {
   const { view, guard, audit, logins } = options;
   const app = new Hono<Env>();
@@ -278,7 +288,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
   return app;
 }
 
-/** Answers GET and PUT of a file, with the checks that the API port makes for `cp`. */
+/**
+ * Handles GET and PUT of a workload's file, with the same permission checks that the API port makes for `cp`.
+ */
 async function transferFile(c: AppContext, { files, view, log }: HttpAppOptions): Promise<Response> {
   const { client, signal, held } = c.var;
   const path = c.req.query(PATH.name) ?? "";
@@ -308,7 +320,10 @@ function answer(c: AppContext, response: unknown): Response {
   return c.json({ response } as never);
 }
 
-/** Converts a list of workloads to the JSON of the Go original: field names as in the .proto file, and {@linkcode NUMBER_FIELDS}. */
+/**
+ * Converts a list of workloads to the JSON format of the upstream Go project: field names are as in the
+ * .proto file, and the {@linkcode NUMBER_FIELDS} are numbers.
+ */
 function listJson(list: NodesStateResponse): unknown {
   const json = toJson(NodesStateResponseSchema, list, { useProtoFieldName: true });
   const { states = [] } = json as { states?: { workloads?: JsonObject[]; tombstones?: JsonObject[] }[] };

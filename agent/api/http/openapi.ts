@@ -9,21 +9,25 @@ import { RolloutResultSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type AccessRule, callName } from "../../rpc/access.ts";
 import { isRollout, ROLLOUT_FAILED } from "../plain_rollouts.ts";
 
-/** Names of the 64-bit fields that are strings in protobuf's JSON, but numbers in the HTTP API of the Go original. */
+/**
+ * Names of the 64-bit fields that are strings in protobuf's JSON, but numbers in the HTTP API of the upstream
+ * Go project.
+ */
 export const NUMBER_FIELDS: readonly string[] = ["generation", "created_at_ms", "started_at_ms"];
 
-/** What clients can know about a path of the HTTP API. */
+/** Description of a path of the HTTP API, for the OpenAPI document. */
 export interface Operation {
   summary: string;
-  /** Methods that the path accepts, all with the same effect unless the response is a file. */
+  /** HTTP methods that the path accepts. All have the same effect, except on a path that transfers a file. */
   methods: readonly string[];
   access: AccessRule;
   query?: readonly QueryParameter[];
   /** Message in the JSON body of the request. */
   request?: DescMessage;
   /**
-   * A message or a "string" in the field `response` of a JSON object, or the media type of any other body. GET returns a "file" as
-   * bytes, and PUT replaces it.
+   * Type of the response. A protobuf message or a "string" is sent in the field `response` of a JSON object.
+   * "file" means raw bytes, which GET returns and PUT replaces. The other values are the media type of the
+   * body.
    */
   response: DescMessage | "string" | "file" | "text/plain" | "application/json";
 }
@@ -36,15 +40,15 @@ export interface QueryParameter {
   schema: Schema;
 }
 
-/** Comments of the .proto files, by the full name of what they explain. */
+/** Comments from the .proto files, by the full name of the commented element. */
 type Comments = Readonly<Record<string, string>>;
 
 /** A JSON Schema. */
 type Schema = Record<string, unknown>;
 
 /**
- * Returns the OpenAPI 3.1 document of an agent: the `operations` of the HTTP API by their path, and the methods of `services`
- * that take plain JSON.
+ * Returns the OpenAPI 3.1 document of an agent. It describes `operations`, the paths of the HTTP API, and the
+ * methods of `services` that accept plain JSON.
  */
 export function openApiDocument(
   { version, operations, services, comments }: {
@@ -150,7 +154,9 @@ function responses(content: object, error: Schema) {
  * camelCase. The HTTP API writes them as in the .proto files, and the {@linkcode NUMBER_FIELDS} as numbers.
  */
 class Schemas {
-  /** Schemas of the messages that were asked for, and of those in their fields, by their name in the document. */
+  /**
+   * Schemas of all messages referenced so far, including nested messages, by name in the OpenAPI document.
+   */
   readonly named: Record<string, Schema> = {};
 
   constructor(private readonly options: { isConnect: boolean; comments: Comments }) {}
@@ -161,7 +167,7 @@ class Schemas {
     const name = isConnect ? typeName : `http.${typeName}`;
     if (!(name in this.named)) {
       const properties: Record<string, Schema> = {};
-      // Before the fields, because a message can contain itself.
+      // Registers the schema before visiting the fields, because a message can contain itself.
       this.named[name] = { ...object(properties), description: comments[typeName] };
       for (const field of fields) {
         const description = comments[`${typeName}.${field.name}`];

@@ -50,12 +50,13 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
   });
 }
 
-/** Maximum time for which the rest of a refused upload is discarded, milliseconds. */
+/** Maximum time spent reading and discarding the rest of a rejected upload, in milliseconds. */
 const LINGER_MS = 5_000;
 
 /**
- * Lets the refusal of an upload, which is sent at once, end only with its request. To close a connection with unread data resets it,
- * and the client would then report a broken pipe instead of the answer (RFC 9112, section 9.6).
+ * Sends the error response to a rejected upload immediately, but keeps the connection open until the request
+ * body has been drained. Closing a connection with unread data resets it, and the client would then report a
+ * broken pipe instead of the response (RFC 9112, section 9.6).
  */
 async function lingering(answer: Response | Promise<Response>, incoming: IncomingMessage): Promise<Response> {
   const response = await answer;
@@ -68,7 +69,7 @@ async function lingering(answer: Response | Promise<Response>, incoming: Incomin
   async function* body() {
     yield bytes;
     using scope = new AbortScope([], { timeoutMs: LINGER_MS });
-    // The client has left, or is still sending.
+    // An error only means that the client has disconnected, or is still sending at the timeout.
     await finished(incoming, { signal: scope.signal }).catch(() => {});
   }
   return new Response(ReadableStream.from(body()), { status: response.status, headers });

@@ -3,8 +3,9 @@ import type { Incident } from "../../../../proto/gen/hypercore/v1/history_pb.ts"
 import { formatClock, formatDay, formatDuration } from "../format.ts";
 
 /**
- * Returns the stored events (oldest first) and the streamed ones (newest first) as one list, newest first. The store has everything
- * up to its last event. Events of that same millisecond can appear twice.
+ * Merges the stored events (oldest first) and the streamed events (newest first) into one list, newest first.
+ * Streamed events that are older than the last stored event are dropped as duplicates. Events from the same
+ * millisecond as the last stored event can appear twice.
  */
 export function mergeEvents(
   stored: readonly ClusterEvent[],
@@ -16,18 +17,27 @@ export function mergeEvents(
 
 /** The incidents that one failure has caused in different applications. */
 export interface Episode {
-  /** Such as "n1 failed". */
+  /** Headline of the episode, such as "n1 failed". */
   title: string;
   startedAtMs: number;
-  /** Absent while one of the incidents is going on. */
+  /**
+   * When the episode ended, in milliseconds since the epoch. Absent while any incident of the episode is
+   * ongoing.
+   */
   endedAtMs?: number;
   incidents: Incident[];
 }
 
-/** Time within which the incidents of one failure of a node begin, milliseconds. */
+/**
+ * Incidents on one node that begin within this many milliseconds of each other are attributed to the same
+ * failure.
+ */
 const SAME_FAILURE_MS = 10_000;
 
-/** Joins the incidents that the same failure of a node, its disk or its mirrors has caused. Keeps their order. */
+/**
+ * Groups incidents that were caused by the same failure of a node, a disk or a mirror into episodes. The
+ * order is preserved.
+ */
 export function episodesOf(incidents: readonly Incident[]): Episode[] {
   const groups: Incident[][] = [];
   for (const incident of incidents) {
@@ -66,7 +76,10 @@ function titleOf({ kind, node }: Incident): string {
   return OF_NODE[kind]?.(node) ?? OF_APPLICATION[kind] ?? kind;
 }
 
-/** Formats when an episode was, such as "Yesterday 23:14:02 to 23:14:31" or "Today 03:10:00, going on for 5 min". */
+/**
+ * Formats the time span of an episode, such as "Yesterday 23:14:02 to 23:14:31" or "Today 03:10:00, going on
+ * for 5 min".
+ */
 export function periodOf({ startedAtMs, endedAtMs }: Episode, nowMs: number): string {
   const day = formatDay(startedAtMs, nowMs);
   const start = `${day} ${formatClock(startedAtMs)}`;

@@ -1,6 +1,9 @@
 import type { VolumeOutcome } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 
-/** Returns the message that an application was removed, with its deleted and its kept volumes. */
+/**
+ * Returns the message that confirms the removal of an application, and lists which volumes were deleted and
+ * which were kept.
+ */
 export function removalText(name: string, volumes: readonly VolumeOutcome[]): string {
   const list = (isDeleted: boolean) =>
     volumes.filter(({ deleted, coveredFolder }) => deleted === isDeleted && !coveredFolder)

@@ -6,7 +6,10 @@ import type * as Emulator from "../emulator.ts";
 
 const SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
 
-/** A shell in a workload, which starts on request and ends when the page is left. */
+/**
+ * Page section with a shell inside a workload. The shell starts when the user opens it, and exits when the
+ * user leaves the page.
+ */
 export function TerminalSection({ id }: { id: string }) {
   const [isOpen, setOpen] = useState(false);
   return (
@@ -36,14 +39,18 @@ function Shell({ id }: { id: string }) {
   );
 }
 
-/** Connects an emulator to a new shell, and returns a sentence about its end. */
+/**
+ * Starts a shell in a workload and connects it to a terminal emulator. Returns a status message once the
+ * shell has exited.
+ */
 async function runShell(id: string, parent: HTMLElement, closed: AbortSignal): Promise<string> {
   const { openEmulator }: typeof Emulator = await import(
     new URL("/dashboard.emulator.js", location.href).href
   );
   closed.throwIfAborted();
   const emulator = openEmulator(parent, closed);
-  // Lost input ends the shell, because the rest of a command could mean something else.
+  // If any input fails to reach the agent, the shell is closed, because a command with a missing part could
+  // do something else.
   const lost = new AbortController();
   const signal = AbortSignal.any([closed, lost.signal]);
   const opened = Promise.withResolvers<string>();

@@ -14,9 +14,15 @@ import { linkTo } from "../route.ts";
 
 /** Number of events that are added at a time while the user scrolls. */
 const PAGE_EVENTS = 40;
-/** Number of stored events that are fetched at first, and when the user has scrolled through those. */
+/**
+ * Number of stored events to fetch: `FIRST_EVENTS` initially, and `ALL_EVENTS` once the user has scrolled to
+ * the end.
+ */
 const [FIRST_EVENTS, ALL_EVENTS] = [1_000, 10_000];
-/** Interval at which stored events are fetched again if the stream has none, as for a token with a scope; milliseconds. */
+/**
+ * How often the stored events are polled if the live stream delivers no events, as is the case for a scoped
+ * token, in milliseconds.
+ */
 const REFRESH_MS = 30_000;
 
 /** Events of the cluster, newest first, with a search field. */
@@ -65,7 +71,7 @@ export function LatestEvents({ cluster, count }: { cluster: Cluster; count: numb
   return <EventList cluster={cluster} rows={rowsOf(events, { cluster, search: "", count })} />;
 }
 
-/** Hook that returns the latest `limit` stored events and those that the stream has sent since, newest first. */
+/** Hook that returns the latest `limit` stored events plus the events streamed since then, newest first. */
 function useEvents(cluster: Cluster, limit: number) {
   const period = usePeriod(REFRESH_MS);
   const { value, problem } = useFetched(
@@ -174,7 +180,7 @@ function describeEvent({ node, name, event }: ClusterEvent, cluster: Cluster): E
     case "user":
       return { tone: "idle", subject: event.value.name, text: "custom event" };
     case "note":
-      // The event of the member says the same.
+      // Skips notes that a node failed or left, because the membership event already shows that.
       if (["failed", "left"].some((what) => event.value === `Node "${node}" ${what}`)) return undefined;
       return { ...toNode, tone: "busy", text: `– ${event.value}` };
     default:

@@ -11,9 +11,11 @@ import { formatClock } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { versionOf } from "./app_list.tsx";
 
-/** Number of causes, of lines of a cause, and of subjects of a line that are shown without a click. */
+/**
+ * Number of causes, lines per cause and subjects per line that are shown before the user expands the list.
+ */
 const SHOWN = 6;
-/** Intervals at which findings and forecasts are fetched without a visible change, milliseconds. */
+/** How often findings and forecasts are polled when the cluster state does not change, in milliseconds. */
 const FINDINGS_MS = 15_000;
 const FORECASTS_MS = 60_000;
 
@@ -22,7 +24,10 @@ interface View {
   limit: number;
 }
 
-/** The findings of `hypercore check`, grouped by cause: of the cluster, with its answers and forecasts, or of one application. */
+/**
+ * Shows the findings of `hypercore check`, grouped by cause, for one application or for the whole cluster.
+ * For the cluster, the summary and the forecasts are shown too.
+ */
 export function Troubles({ cluster, application }: { cluster: Cluster; application?: string }) {
   const [limit, setLimit] = useState(SHOWN);
   const unwell = cluster.workloads.values().filter((each) =>
@@ -39,11 +44,12 @@ export function Troubles({ cluster, application }: { cluster: Cluster; applicati
       application ? undefined : { situation, ...await api.loss.listForecasts({}, { signal }) },
     `${usePeriod(FORECASTS_MS)} ${situation}`,
   );
-  // Forecasts from before a failure or a switch would be false, and a token with a scope gets none.
+  // Shows forecasts only if they were fetched for the current findings, because a failure or a failover
+  // invalidates them. A scoped token gets no forecasts.
   const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
   const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
   const causes = causesOf(findings);
-  // After a failed call, the earlier answers may no longer be true.
+  // Hides the summary after a failed call, because the previous summary may no longer be true.
   const answers = application === undefined && present.problem === undefined
     ? present.value?.answers
     : undefined;
@@ -79,7 +85,7 @@ export function Troubles({ cluster, application }: { cluster: Cluster; applicati
   );
 }
 
-/** Tones of the states of answers. Any other state is a warning. */
+/** Colour of each state in the summary. Any other state is shown as a warning. */
 const TONES: Record<string, string> = {
   running: "good",
   intact: "good",
@@ -89,7 +95,10 @@ const TONES: Record<string, string> = {
   lost: "bad",
 };
 
-/** Is everything running? Was data lost? How old is the last backup? */
+/**
+ * Summary panel that answers three questions: whether everything is running, whether data was lost, and how
+ * old the last backup is.
+ */
 function Summary({ answers: { running, data, backup } }: { answers: Answers }) {
   return (
     <section class="panel answers" aria-label="Summary">
@@ -137,7 +146,10 @@ function Lines({ lines, hasRemedies, ...view }: View & { lines: Finding[][]; has
   );
 }
 
-/** The subjects of like findings, and their text. A single subject takes the place of "it", as in "n1 is down". */
+/**
+ * Shows the subjects of similar findings, followed by the shared text. A single subject replaces the leading
+ * "it" of the text, as in "n1 is down".
+ */
 function Statement({ like, text, cluster, limit }: View & { like: readonly Finding[]; text: string }) {
   return (
     <>
@@ -166,7 +178,7 @@ function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy"> {
   return like.length === 1 ? like[0] : sharedOf(like[0]);
 }
 
-/** Returns the link to the page of a finding's subject; undefined if it has none. */
+/** Returns the link to the dashboard page of a finding's subject, or undefined if there is no such page. */
 function linkOf({ topic, subject }: Finding, { nodes, workloads }: Cluster): string | undefined {
   if (["application", "replicas", "rollout"].includes(topic)) return linkTo("apps", subject);
   if (topic === "workload") {

@@ -4,7 +4,7 @@ import { api, isDenied, isUnreachable, reasonOf } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { type LogLine, LogLines } from "./log_lines.ts";
 
-/** Number of existing lines of each replica that are fetched. */
+/** Number of past log lines that are fetched from each replica. */
 const TAIL = 500;
 /** Minimum interval between two renderings of new lines, milliseconds. */
 const DRAW_MS = 200;
@@ -12,23 +12,29 @@ const DRAW_MS = 200;
 const RETRY_MS = 1_000;
 
 export interface LogQuery {
-  /** APP, APP/SERVICE, or the id of a workload. */
+  /** Whose log to read: `APP`, `APP/SERVICE`, or the id of a workload. */
   name: string;
-  /** Selects the last lines until this time, milliseconds since the epoch. By default, the log is followed. */
+  /**
+   * Reads the last lines before this time, in milliseconds since the epoch. If absent, the log is followed
+   * live.
+   */
   untilMs?: number;
 }
 
 export interface Log {
   status: "loading" | "loaded" | "denied";
   lines: readonly LogLine[];
-  /** The nodes that could not be asked. */
+  /** The nodes whose logs could not be fetched. */
   missing: readonly MissingLogs[];
   problem: string;
 }
 
 const LOADING: Log = { status: "loading", lines: [], missing: [], problem: "" };
 
-/** Hook that returns a log from all nodes, with its past. Reads it again after a connection loss, and when a node has returned. */
+/**
+ * Hook that returns a log merged from all nodes, including past lines. The log is read again after a
+ * connection loss, and when a node comes back online.
+ */
 export function useLog(query: LogQuery, { connections, returns, isPaused }: Cluster): Log {
   const [log, setLog] = useState(LOADING);
   useEffect(() => setLog(LOADING), [query.name, query.untilMs]);
@@ -58,7 +64,9 @@ export function useLog(query: LogQuery, { connections, returns, isPaused }: Clus
   return log;
 }
 
-/** Reads a log until it ends, and passes its state to `show`. Throws the error of the call. */
+/**
+ * Reads a log stream to the end, and passes the lines received so far to `show`. Throws if the call fails.
+ */
 async function read(
   { name, untilMs }: LogQuery,
   { signal, show }: { signal: AbortSignal; show: (log: Log) => void },

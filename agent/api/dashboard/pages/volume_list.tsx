@@ -9,13 +9,16 @@ import { operationText } from "../../../../runtime/lib/wording/progress_text.ts"
 
 /** Interval at which the list is refreshed to show new backups and the progress of operations, in milliseconds. */
 const REFRESH_MS = 15_000;
-/** Interval at which the sizes are measured, milliseconds. Long, because the nodes visit each file for that. */
+/**
+ * How often the volume sizes are measured, in milliseconds. The interval is long because the nodes must visit
+ * every file.
+ */
 const MEASURE_MS = 300_000;
 
-/** All volumes, their sizes, and the age of their backups. */
+/** Page that lists all volumes, each with its size and the age of the latest backup. */
 export function VolumeList({ cluster }: { cluster: Cluster }) {
   const nowMs = cluster.agentTime(Date.now());
-  // Failures of nodes and changes of copies are notes.
+  // Node failures and changes to volume copies arrive as "note" events, so each new note refreshes the list.
   const noteMs = cluster.events.find(({ event }) => event.case === "note")?.atMs;
   const version = [cluster.workloads.size, cluster.nodes.size, noteMs, Math.floor(nowMs / REFRESH_MS)].join();
   const { value, problem } = useFetched((signal) => api.volumes.list({}, { signal }), version);
@@ -124,7 +127,10 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
   );
 }
 
-/** Returns the path of a volume's covered folder, or else its name. */
+/**
+ * Returns the display name of a volume: the path of the managed directory if there is one, otherwise the
+ * volume's name.
+ */
 function titleOf({ name, folder }: Volume): string {
   return folder || name;
 }

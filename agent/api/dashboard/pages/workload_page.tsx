@@ -17,7 +17,7 @@ import { TerminalSection } from "./terminal.tsx";
 import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
 
-/** Page of a workload: its load, its requests and its log. */
+/** Page of a workload, with load, requests and log. */
 export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) {
   const workload = cluster.workloads.get(id);
   const title = cluster.workloadTitle(id);
