@@ -38,10 +38,16 @@ import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 import { type ImageViews, viewImages } from "./image_views.ts";
 
-/** Progress messages by name of the creation step. Other steps are not reported. */
+/**
+ * The progress message for each creation step, by the step's name. Steps that are not listed are not
+ * reported.
+ */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
 
-/** Wait for an image after which the lease is created again, milliseconds, because a pull can take until the lease has expired. */
+/**
+ * If getting the image takes longer than this, in milliseconds, the containerd lease is recreated, because
+ * the lease can expire during a long pull.
+ */
 const RENEW_LEASE_MS = 1_000;
 
 type Reachable = Pick<ContainerNetwork, "netnsPath" | "address" | "gateway" | "hasIpv6" | "firstHostId">;
@@ -107,7 +113,7 @@ export class Creation {
     return this.#info();
   }
 
-  /** The program that the container runs. */
+  /** The program that the container runs: the first argument of its command. */
   get #command(): string {
     const { process } = this.#built.spec as { process?: { args?: string[] } };
     return process?.args?.[0] ?? "";
@@ -126,7 +132,7 @@ export class Creation {
         run: (signal) => this.#prepareSnapshot(signal),
         undo: () => this.#removeSnapshot(),
       },
-      // `detach` waits for the attach, which may still be running in the background.
+      // The rollback is safe while the attach still runs in the background, because `detach` waits for it.
       { name: "network", run: (signal) => this.#attachNetwork(signal), undo: () => network.detach(id) },
       { name: "spec", run: () => this.#buildSpec(), undo: () => this.#releaseSpec() },
       {
@@ -146,7 +152,8 @@ export class Creation {
     resolving.catch(() => {});
     const present = await findContainer(this.#context, id, signal);
     const phase = present && decodeRecord(present)?.phase;
-    // The id is locked, so the record was left by an agent that was killed during a creation or removal.
+    // This operation holds the lock on the id, so an unfinished record was left by an agent that was killed
+    // during a creation or removal.
     if (phase === "creating" || phase === "removing") await removeContainer(this.#context, id, { signal });
     else if (present !== undefined) {
       throw new RuntimeError("already-exists", `Cannot create container "${id}": it exists already`);
@@ -155,7 +162,10 @@ export class Creation {
     if (this.#hasUserNamespace) checkUserNamespace(this.#context, id, this.#userNamespaceNeed);
   }
 
-  /** The option that requires a user namespace. Capabilities in a guest mean nothing on the node. */
+  /**
+   * The security option that requires a user namespace, if any. A virtual machine needs none, because
+   * capabilities in a guest have no effect on the host.
+   */
   get #userNamespaceNeed(): string | undefined {
     return this.#runtime.vm ? undefined : userNamespaceNeed(this.#spec.security);
   }
@@ -187,7 +197,7 @@ export class Creation {
 
   async #closeStreams(): Promise<void> {
     await Promise.allSettled([this.#openingStreams]);
-    // The output may say why the start has failed.
+    // Keep a log that is not empty, because the output may explain why the start failed.
     await this.#context.io.release(this.#spec.id, { keepLog: "unless-empty", labels: this.#spec.labels });
   }
 
@@ -212,7 +222,7 @@ export class Creation {
     this.#preparing = preparing.then(async (snapshot) =>
       bytes === undefined ? snapshot : (await this.#context.ownDisks.open(id, { snapshot, bytes })).mounts
     );
-    this.#preparing.catch(() => {}); // thrown by the step "spec"
+    this.#preparing.catch(() => {}); // the step "spec" awaits this promise and throws the error
     this.#syncing = preparing.then(syncSnapshot);
     this.#syncing.catch(() => {});
     return Promise.resolve();
@@ -265,7 +275,8 @@ export class Creation {
       files: filesInMemory(this.#spec),
       firstHostId,
     });
-    // The default filter protects the node's kernel, so it applies to the VMM instead of its guest.
+    // The default seccomp filter protects the host's kernel, so for a virtual machine it applies to the VMM
+    // and not to the guest.
     const { security } = this.#spec;
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
@@ -346,7 +357,7 @@ export class Creation {
   async #endTask(): Promise<void> {
     const { id } = this.#spec;
     await endTask(this.#context, id, { stopSignal: this.#record.stopSignal, graceMs: 0 });
-    // If containerd was killed in the meantime, it no longer manages the shim that it started.
+    // If containerd was killed in the meantime, the shim that it started is orphaned and must be killed here.
     await endLostProcesses(this.#context, id);
   }
 
@@ -355,7 +366,8 @@ export class Creation {
     // The process must not start before the network is isolated.
     await this.#attaching;
     const starting = startTask(this.#context, id, signal).then((pid) => this.#pid = pid);
-    // While a guest boots, it is not listed as running, and the time in which a client must attach does not run.
+    // Wait for a virtual machine to boot. Until then, it is not listed as running, and the timeout for a
+    // client to attach does not start.
     if (this.#runtime.vm) this.#context.io.connect(id, await starting);
     await allDone([
       starting,
@@ -393,7 +405,9 @@ export class Creation {
   }
 }
 
-/** The keys are such as `80`, `80/tcp` and `53/udp`. */
+/**
+ * Returns the lowest TCP port of an image's `ExposedPorts`, whose keys look like `80`, `80/tcp` or `53/udp`.
+ */
 function lowestTcpPort(exposed: object = {}): number | undefined {
   return Object.keys(exposed).map((key) => Number(/^([1-9]\d*)(\/tcp)?$/i.exec(key)?.[1]))
     .filter((port) => port <= 0xffff).sort((a, b) => a - b).at(0);

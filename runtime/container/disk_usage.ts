@@ -18,14 +18,18 @@ import { originalSpec } from "./task_namespace.ts";
 export const MAX_EXAMINED_FILES = 16_384;
 /** Unit of a file's `blocks` in stat(2), in bytes. */
 const BLOCK_BYTES = 512;
-/** Magic numbers by which statfs(2) identifies tmpfs and hugetlbfs, which have the files in /dev/shm and memfds. */
+/**
+ * Magic numbers by which statfs(2) identifies tmpfs and hugetlbfs. These in-memory file systems hold memfds
+ * and the files in /dev/shm.
+ */
 const MEMORY_MAGICS = [0x01021994, 0x958458f6];
 
 type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "specs" | "vms" | "io" | "log">;
 
 /**
- * Returns what a container takes of the node's file systems, including deleted files that its processes still have open. Throws
- * `unavailable` while one of its mirrored volumes is not mounted: it would count as empty, and its next mount as sudden growth.
+ * Returns the disk space and inodes that a container uses on the node, including deleted files that its
+ * processes still have open. Throws `unavailable` while one of the container's mirrored volumes is not
+ * mounted, because the volume would count as empty, and then as sudden growth when it is mounted again.
  */
 export async function diskUsage(
   context: UsageContext,
@@ -65,7 +69,8 @@ async function layerUsage(context: UsageContext, id: string, signal?: AbortSigna
     const { size, inodes } = await client.snapshots.usage(request, { signal, timeoutMs: NO_TIMEOUT });
     return { bytes: Number(size), inodes: Number(inodes) };
   } catch (error) {
-    // containerd gives up if a file disappears meanwhile, or if a path is very long.
+    // containerd fails to measure a layer if a file disappears during the scan, or if a path is very long.
+    // Fall back to du.
     const isAbsent = isNotFound(error) || error instanceof RuntimeError && error.code === "unavailable";
     if (isAbsent || signal?.aborted) throw error;
     const [top] = snapshotLayers((await client.snapshots.mounts(request, { signal })).mounts) ?? [];
@@ -79,7 +84,10 @@ async function layerUsage(context: UsageContext, id: string, signal?: AbortSigna
 export class NodeDisks {
   readonly #context: Pick<EngineContext, "client" | "snapshotter">;
   readonly #dataDir: string;
-  /** Directories that are on another file system than the data directory, once known. */
+  /**
+   * The layer and volume directories that are not on the file system of the data directory. Undefined until
+   * first determined.
+   */
   #apart?: [name: string, path: string][];
 
   constructor(context: Pick<EngineContext, "client" | "snapshotter">, dataDir: string) {
@@ -103,7 +111,10 @@ export class NodeDisks {
     return dirs.filter((_, index) => (stats[index]?.dev ?? dev) !== dev);
   }
 
-  /** Returns the directory of the snapshotter. It is not accessible if containerd runs in a container. */
+  /**
+   * Returns the snapshotter's root directory. The agent cannot access that directory if containerd runs in a
+   * container.
+   */
   async #findLayers(): Promise<string> {
     const { client, snapshotter } = this.#context;
     const filters = [`type==io.containerd.snapshotter.v1,id==${snapshotter}`];
@@ -112,7 +123,10 @@ export class NodeDisks {
   }
 }
 
-/** Returns the pids of a container's processes. containerd would run the OCI runtime for that, which can fail or hang. */
+/**
+ * Returns the pids of a container's processes, from its cgroup. Asking containerd would run the OCI runtime,
+ * which can fail or hang.
+ */
 async function processIds(namespace: string, id: string): Promise<number[]> {
   for (const hierarchy of await cgroupHierarchies()) {
     const pids = (await readIfThere(`${hierarchy}/${namespace}/${id}/cgroup.procs`)).match(/\d+/g);
@@ -126,7 +140,7 @@ export interface DeletedFile extends Pick<Deno.FileInfo, "dev" | "blocks"> {
   isInMemory: boolean;
 }
 
-/** Returns the deleted files that processes have open, each once. */
+/** Returns the deleted files that the processes have open, without duplicates. */
 export async function deletedFiles(pids: readonly number[]): Promise<DeletedFile[]> {
   const found = new Map<string, DeletedFile>();
   let examined = 0;
@@ -135,14 +149,15 @@ export async function deletedFiles(pids: readonly number[]): Promise<DeletedFile
       for await (const { name } of Deno.readDir(`/proc/${pid}/fd`)) {
         if (++examined > MAX_EXAMINED_FILES) break;
         const path = `/proc/${pid}/fd/${name}`;
-        // Not by the target of the link, which cannot be read if it is very long.
+        // Detect a deleted file by its link count. The target of the link in /proc cannot be read if it is
+        // very long.
         const stat = await statIfThere(path);
         if (stat === undefined || !stat.isFile || stat.nlink !== 0) continue;
-        const isInMemory = await statfs(path).then(({ type }) => MEMORY_MAGICS.includes(type), () => true); // closed
+        const isInMemory = await statfs(path).then(({ type }) => MEMORY_MAGICS.includes(type), () => true); // fails if the file was closed meanwhile
         found.set(`${stat.dev} ${stat.ino}`, { dev: stat.dev, blocks: stat.blocks, isInMemory });
       }
     } catch (error) {
-      // The process has ended.
+      // NotFound means that the process has exited.
       if (!(error instanceof Deno.errors.NotFound)) throw error;
     }
   }
@@ -156,7 +171,10 @@ function amountOf(files: readonly Pick<Deno.FileInfo, "blocks">[]): DiskAmount {
   };
 }
 
-/** Returns undefined for a file that cannot be examined, such as one that was closed or whose process has ended. */
+/**
+ * Like `Deno.stat`, but returns undefined on any error, for example if a file in /proc was closed or its
+ * process has exited.
+ */
 function statIfThere(path: string): Promise<Deno.FileInfo | undefined> {
   return Deno.stat(path).catch(() => undefined);
 }

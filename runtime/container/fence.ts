@@ -11,42 +11,61 @@ import watchdog from "./watchdog.sh" with { type: "text" };
 
 /** The watchdog's script without its comments, because it appears in the list of processes. */
 const WATCHDOG = watchdog.replace(/^ *#.*\n/gm, "");
-/** Time without progress after which a volume counts as stalled, seconds. A running agent drops a failed mirror sooner. */
+/**
+ * Time without I/O progress after which the watchdog considers a volume stalled, in seconds. A running agent
+ * drops a failed mirror sooner.
+ */
 export const WAIT_SECONDS = 10;
 
-/** The end of the lease on one of a container's volumes. */
+/** The time at which the lease on one of a container's volumes expires. */
 export interface Deadline {
-  /** By {@linkcode Fence.nowMs}. */
+  /** Expiry time in milliseconds, on the clock of {@linkcode Fence.nowMs}. */
   atMs: number;
-  /** For a mirrored volume: each answered heartbeat of this copy postpones the deadline to `leaseMs` after its sending. */
+  /**
+   * Set for a mirrored volume. Each answered heartbeat of the copy `copyId` extends the deadline to `leaseMs`
+   * after the heartbeat was sent.
+   */
   heartbeat?: { copyId: string; leaseMs: number };
 }
 
-/** Deadlines by the id of a container, or of a covered folder. Each has at least one, and ends at the first. */
+/**
+ * Lease deadlines, by the id of a container or managed directory. Each id has at least one deadline, and is
+ * fenced at the earliest one.
+ */
 export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 
-/** Ends containers at deadlines, whether or not the agent runs. */
+/** Kills containers when the leases on their volumes expire, even if the agent is not running. */
 export interface Fence {
-  /** Returns the time of the clock to which deadlines refer, milliseconds. */
+  /** Returns the current time on the clock that deadlines refer to, in milliseconds. */
   nowMs(): number;
-  /** Returns when the latest answered heartbeat of a mounted copy was sent, by that clock; undefined without one. */
+  /**
+   * Returns when the latest answered heartbeat of a mounted volume copy was sent, on the clock of {@linkcode
+   * nowMs}. Returns undefined if no heartbeat was answered.
+   */
   heartbeatSentMs(copyId: string): Promise<number | undefined>;
-  /** Returns the earliest `atMs` of the deadlines that were set last, also by an earlier agent, by container id. */
+  /**
+   * Returns each container's earliest deadline (`atMs`), by container id. These are the deadlines that were
+   * set last, possibly by an earlier agent.
+   */
   read(): Promise<Map<string, number>>;
-  /** Replaces all deadlines. Calls must not overlap. Throws `failed`, and the former deadlines may then remain. */
+  /**
+   * Replaces all deadlines. Calls must not overlap. Throws `failed`, in which case the previous deadlines may
+   * remain in force.
+   */
   set(deadlines: Deadlines): Promise<void>;
 }
 
 export interface WatchdogOptions {
   stateDir: string;
   containerdNamespace: string;
-  /** Top-level cgroup for the watchdog; by default it stays in the agent's. */
+  /** Top-level cgroup for the watchdog process. By default, the watchdog stays in the agent's cgroup. */
   cgroup?: string;
 }
 
 /**
- * A fence whose watchdog is a shell process that outlives the agent. It runs only while there are deadlines, and kills the processes
- * of a container in the last second before its deadline, unless it waits for a CPU. That includes a VMM whose guest is still writing its caches.
+ * A fence that is enforced by a watchdog: a shell process that outlives the agent, and runs only while there
+ * are deadlines. The watchdog kills a container's processes in the last second before the deadline, unless
+ * the watchdog is starved of CPU. It also kills a VMM whose guest is still flushing its caches.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;
@@ -92,14 +111,17 @@ export class WatchdogFence implements Fence {
     }
   }
 
-  /** Returns the watchdog's process, and whether it runs the script of this build; undefined if it does not run. */
+  /**
+   * Returns the watchdog's pid, and whether the watchdog runs the script of this build. Returns undefined if
+   * no watchdog is running.
+   */
   async #watchdog(): Promise<{ pid: number; isCurrent: boolean } | undefined> {
     const pid = Number(await readIfThere(`${this.#path}.pid`));
     const args = pid > 0 ? (await readIfThere(`/proc/${pid}/cmdline`)).split("\0") : [];
     return args.includes(this.#path) ? { pid, isCurrent: args.includes(WATCHDOG) } : undefined;
   }
 
-  /** Starts a watchdog, and then ends its predecessor. */
+  /** Starts a new watchdog, and then kills the previous one. */
   async #start(formerPid: number | undefined): Promise<void> {
     const { stateDir, containerdNamespace, cgroup } = this.#options;
     const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
@@ -124,7 +146,10 @@ export class WatchdogFence implements Fence {
   }
 }
 
-/** Returns a container's lines in the file of deadlines: `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume. */
+/**
+ * Returns a container's lines for the watchdog's deadline file: `DEADLINE ID COPY_ID LEASE_SECONDS` for each
+ * volume.
+ */
 function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
   const seconds = (ms: number) => Math.floor(ms / 1000);
   return deadlines.map(({ atMs, heartbeat = { copyId: "-", leaseMs: 0 } }) =>
@@ -132,13 +157,16 @@ function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
   );
 }
 
-/** Replaces a file, also on a full disk. Syncs nothing: no container survives the power failure that would lose it. */
+/**
+ * Replaces a file's content, even on a full disk. Does not sync, because no container survives a power
+ * failure that would lose the file.
+ */
 async function replace(path: string, text: string): Promise<void> {
   try {
     await writeAtomically(path, text, { isVolatile: true });
   } catch (error) {
     if (!isDiskFull(error) || !existsSync(path)) throw error;
-    // In one write, which leaves nothing of the former text.
+    // Overwrite the file in place with a single write, padded so that none of the old text remains.
     await overwriteFile(path, text.padEnd((await Deno.stat(path)).size, "\n"));
   }
 }

@@ -15,7 +15,7 @@ import { removeContainer } from "./remove.ts";
 import { PROBE_ID } from "./runtime_check.ts";
 import { deleteLease, leaseOwners, removeSnapshot, snapshotOwners } from "./snapshot.ts";
 
-/** Exponential backoff for polling an unreachable containerd, milliseconds. */
+/** Exponential backoff for polling an unreachable containerd, in milliseconds. */
 const PROBE_BACKOFF = { firstMs: 50, maxMs: 1_000 };
 /**
  * Maximum number of attempts at a garbage collection that fails because containerd becomes unreachable again. Afterwards, leftovers
@@ -24,8 +24,9 @@ const PROBE_BACKOFF = { firstMs: 50, maxMs: 1_000 };
 const MAX_COLLECTIONS = 5;
 
 /**
- * Removes orphaned resources, such as leftovers of killed agents and of manual changes. Skips containers with an operation in
- * progress. If a removal fails, continues with the others and throws the first error at the end. Once `signal` aborts, it begins nothing more.
+ * Removes orphaned resources, such as leftovers of killed agents and of manual changes. Skips containers with
+ * an operation in progress. If a removal fails, continues with the others and throws the first error at the
+ * end. Starts no further removal once `signal` aborts.
  */
 export async function collectGarbage(
   context: EngineContext,
@@ -58,7 +59,8 @@ export async function collectGarbage(
       await exclusively(id, () => deleteLease(context, leaseId));
     }
   });
-  // Likewise, these mounts are needed only during an operation.
+  // The mounts for user namespaces and in-memory files are needed only during an operation, so remove them
+  // for all idle containers.
   await attempt("mounts", async () => {
     for (const id of await context.userNamespaces.owners()) {
       await exclusively(id, () => Promise.resolve(context.userNamespaces.release(id)));
@@ -110,15 +112,15 @@ export async function collectGarbage(
 }
 
 /**
- * Adds the ids of all ready containers to `live`. Returns the ids of containers whose creation or removal is incomplete, of
- * the trial container, and of tasks without a container record.
+ * Adds the ids of all ready containers to `live`. Returns the ids of containers whose creation or removal is
+ * incomplete, of the probe container, and of tasks without a container record.
  */
 async function unfinished(context: EngineContext, live: Set<string>): Promise<string[]> {
   const containers = await listContainers(context);
   const ids: string[] = [];
   for (const container of containers) {
     const phase = decodeRecord(container)?.phase;
-    // Containers of other programs in this namespace are not affected.
+    // A container without a phase belongs to another program in this containerd namespace, and is left alone.
     if (container.id !== TRIAL_ID && (phase === undefined || phase === "ready")) live.add(container.id);
     else ids.push(container.id);
   }
@@ -181,12 +183,12 @@ export class Leftovers implements AsyncDisposable {
       this.#options.log.info("cleaned up after removed containers", { ...report });
       return false;
     } catch (error) {
-      // All failures were logged.
+      // `collect` has already logged all failures.
       return error instanceof RuntimeError && error.code === "unavailable";
     }
   }
 
-  /** Ends the polling and waits for a running collection. */
+  /** Stops polling containerd, and waits for a running garbage collection. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#collecting;

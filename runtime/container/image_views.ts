@@ -8,13 +8,19 @@ import type { EngineContext, UnpackedImage } from "./context.ts";
 
 /** Read-only snapshots of the images that a container mounts. */
 export interface ImageViews {
-  /** See `MountRequest.imagePaths`. */
+  /** Host path of the content of each mounted image; see `MountRequest.imagePaths`. */
   paths: Map<string, string>;
-  /** Labels with which containerd keeps the snapshots for as long as the container exists, even if their images are deleted. */
+  /**
+   * Labels for the container that make containerd keep the snapshots for as long as the container exists,
+   * even if the images are deleted.
+   */
   labels: Record<string, string>;
 }
 
-/** Creates the views within a lease. Throws `precondition` if an image has nothing to mount, or the snapshotter has no directories. */
+/**
+ * Creates read-only snapshots of the images, under a containerd lease. Throws `precondition` if an image has
+ * nothing to mount, or if the snapshotter does not store layers as directories.
+ */
 export async function viewImages(
   { client, snapshotter }: Pick<EngineContext, "client" | "snapshotter">,
   { images, leaseId }: { images: readonly UnpackedImage[]; leaseId: string },

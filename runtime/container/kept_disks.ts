@@ -9,7 +9,7 @@ import { ENGINE_PREFIX } from "./record.ts";
 /** Maximum number of kept disks (writable layers of removed containers) per node; the oldest are removed first. */
 export const MAX_KEPT_DISKS = 32;
 
-/** Label with the time at which a kept disk expires, milliseconds since the epoch. */
+/** Label with the time at which a kept disk expires, in milliseconds since the epoch. */
 const EXPIRY_LABEL = `${ENGINE_PREFIX}kept-until-ms`;
 
 /**
@@ -40,7 +40,7 @@ export async function keepDisk(
   await untilDone(async () => {
     const commit = { snapshotter, name: layer, key: snapshotKey(id), labels };
     try {
-      // containerd visits each file, to measure the layer.
+      // No timeout, because containerd visits every file to measure the layer.
       await client.snapshots.commit(commit, { timeoutMs: NO_TIMEOUT });
     } catch (error) {
       // An earlier attempt has completed this step if the container's snapshot no longer exists.
@@ -61,7 +61,10 @@ export async function keepDisk(
   await removeKeptDisks(context, { nowMs });
 }
 
-/** Removes kept writable layers that have expired or exceed {@linkcode MAX_KEPT_DISKS}. Returns their number. */
+/**
+ * Removes kept writable layers that have expired or exceed {@linkcode MAX_KEPT_DISKS}. Returns how many were
+ * removed.
+ */
 export async function removeKeptDisks(context: DiskContext, options: { nowMs: number }): Promise<number> {
   const { client, snapshotter, log } = context;
   const disks: { name: string; expiresMs: number }[] = [];

@@ -8,7 +8,7 @@ import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
 
-/** Timeout for killed processes to leave their cgroup, milliseconds. */
+/** Timeout for killed processes to leave their cgroup, in milliseconds. */
 const CGROUP_TIMEOUT_MS = 5_000;
 
 const CGROUP_INTERVAL_MS = 10;
@@ -54,8 +54,8 @@ export async function endLostProcesses(
   const { namespace } = owner.client;
   const state = `${owner.runtimeStateRoot}/${namespace}/${id}`;
   const groups = (await cgroupHierarchies()).map((hierarchy) => `${hierarchy}/${namespace}/${id}`);
-  // If none of these paths exist, nothing is left to end, and the far slower search of all processes is unnecessary. Even a dead
-  // shim leaves its socket.
+  // If none of these paths exist, there is nothing to kill, and the far slower scan of all processes can be
+  // skipped. Even a dead shim leaves its socket behind.
   if (!await isAnyThere([shimSocket(owner.client, id), state, ...groups])) return;
   await cleanUpsDone(owner, id);
   const shims = (await findShims(owner)).filter((shim) => shim.id === id);
@@ -125,8 +125,8 @@ async function findShims({ client }: ProcessOwner): Promise<Shim[]> {
 }
 
 /**
- * Reports whether a process has the name of a shim. A synchronous read of the name takes a fraction of the CPU time of an
- * asynchronous one. Unlike a read of the command line, it never blocks on the process.
+ * Returns whether a process has the name of a shim. Reads the name synchronously, which takes a fraction of
+ * the CPU time of an asynchronous read. Unlike a read of the command line, this never blocks on the process.
  */
 function isNamedAsShim(pid: number): boolean {
   try {
@@ -170,7 +170,10 @@ async function removeEmptyCgroup(path: string): Promise<void> {
   }
 }
 
-/** Kills the processes of a cgroup and its descendants, and removes them all. Idempotent. Throws Deno's errors. */
+/**
+ * Kills all processes in a cgroup and its descendants, and removes these cgroups. Idempotent. Throws Deno's
+ * errors.
+ */
 export async function removeCgroup(path: string): Promise<void> {
   const endMs = performance.now() + CGROUP_TIMEOUT_MS;
   for (;;) {
@@ -184,7 +187,7 @@ export async function removeCgroup(path: string): Promise<void> {
       try {
         await Deno.remove(group);
       } catch (error) {
-        // A cgroup cannot be removed (EBUSY) until its processes have ended.
+        // A cgroup cannot be removed (EBUSY) until its processes have exited.
         if (!(error instanceof Deno.errors.NotFound)) failure = error;
       }
     }
@@ -213,7 +216,10 @@ async function processes(): Promise<number[]> {
   return (await directories("/proc")).filter((name) => /^\d+$/.test(name)).map(Number);
 }
 
-/** Reads a file in `/proc` or `/sys/fs/cgroup`. Returns an empty string if the process or cgroup has ended. */
+/**
+ * Reads a file in `/proc` or `/sys/fs/cgroup`. Returns an empty string if the process or cgroup no longer
+ * exists.
+ */
 export async function readIfThere(path: string): Promise<string> {
   try {
     return await Deno.readTextFile(path);
@@ -223,7 +229,10 @@ export async function readIfThere(path: string): Promise<string> {
   }
 }
 
-/** Like {@linkcode readIfThere}, for counters that the kernel has in memory. It spares frequent callers the way through the thread pool. */
+/**
+ * Like {@linkcode readIfThere}, but synchronous, for counters that the kernel keeps in memory. This saves
+ * frequent callers a round trip through the thread pool.
+ */
 export function readCounters(path: string): string {
   try {
     return Deno.readTextFileSync(path);
@@ -234,9 +243,10 @@ export function readCounters(path: string): string {
 }
 
 /**
- * Reports whether a file in `/proc` or `/sys/fs/cgroup` cannot be read because the process (ENOENT, ESRCH) or cgroup (ENOENT, ENODEV)
- * has ended. Also true for the process list of a threaded cgroup (EOPNOTSUPP), whose processes are in the list of its parent. Any
- * other error, such as too many open files, says nothing about the process.
+ * Returns whether a read in `/proc` or `/sys/fs/cgroup` failed because the process (ENOENT, ESRCH) or cgroup
+ * (ENOENT, ENODEV) no longer exists. Also true for the process list of a threaded cgroup (EOPNOTSUPP), whose
+ * processes are listed by the parent cgroup. Any other error, such as too many open files, says nothing about
+ * the process.
  */
 function hasEnded(error: unknown): boolean {
   return error instanceof Deno.errors.NotFound ||

@@ -16,16 +16,25 @@ import { sumOf, valueOf } from "./usage.ts";
 
 /** Maximum number of containers whose last metrics are kept; beyond it, the oldest metrics are evicted. */
 export const MAX_LAST_METRICS = 4_096;
-/** Timeout for reading a container's metrics, milliseconds, so that an unresponsive shim does not block the caller. */
+/**
+ * Timeout for reading a container's metrics, in milliseconds, so that an unresponsive shim does not block the
+ * caller.
+ */
 export const METRICS_TIMEOUT_MS = 5_000;
 
-/** Runtimes whose shim reports the counters of the container's cgroup. Others measure in their sandbox. */
+/**
+ * Runtimes whose shim reports the counters of the container's cgroup. Other runtimes measure usage inside
+ * their own sandbox.
+ */
 const CGROUP_RUNTIMES: readonly string[] = [DEFAULT_RUNTIME, CRUN_RUNTIME, VM_RUNTIME];
 
 /** Microseconds per clock tick, the unit of `cpuacct.stat`; fixed by the kernel's interface. */
 const TICK_US = 10_000;
 
-/** Reads the resource usage of tasks from their cgroups or containerd, and keeps the last values of ended tasks. */
+/**
+ * Reads the resource usage of tasks from their cgroups or from containerd, and keeps the last values of tasks
+ * that have exited.
+ */
 export class TaskMetrics {
   readonly #context: Pick<EngineContext, "client" | "log">;
   readonly #cgroups: CgroupMetrics;
@@ -41,7 +50,8 @@ export class TaskMetrics {
     const counted = this.#readCgroup(id, options);
     if (counted !== undefined) return counted;
     const fresh = await this.#readFresh(id, options).catch((error) => {
-      // Between the end of a process and the removal of its cgroup, shims return various errors.
+      // Fall back to the last metrics. Shims return various errors between the exit of a process and the
+      // removal of its cgroup.
       const last = this.#last.get(id);
       if (last === undefined || options.signal?.aborted) throw error;
       return last;
@@ -52,8 +62,8 @@ export class TaskMetrics {
   }
 
   /**
-   * Saves the final metrics of a task that is about to be deleted. If they cannot be read, keeps the last known metrics and logs
-   * the error. `pid` is that of the task's process.
+   * Saves the final metrics of a task that is about to be deleted. If they cannot be read, keeps the last
+   * known metrics and logs the error. `pid` is the pid of the task's process.
    */
   async keepLast(id: string, pid: number): Promise<void> {
     const known = this.#last.get(id);
@@ -70,7 +80,10 @@ export class TaskMetrics {
     if (last !== undefined) this.#remember(id, { ...last, isLast: true });
   }
 
-  /** Returns the metrics of a container without containerd; undefined if this is impossible or the process has ended. */
+  /**
+   * Reads a container's metrics directly from its cgroup, without containerd. Returns undefined if that is
+   * impossible or the process has exited.
+   */
   #readCgroup(id: string, { pid = 0, runtime = "" }: MetricsOptions): ContainerMetrics | undefined {
     if (pid === 0 || !CGROUP_RUNTIMES.includes(runtime)) return undefined;
     let usage: CgroupUsage;
@@ -79,7 +92,8 @@ export class TaskMetrics {
     } catch {
       return undefined;
     }
-    // Read afterwards: if the process still exists, the metrics are not those of a later run.
+    // Check the process after reading the cgroup. If the process still exists, the metrics cannot belong to a
+    // later run of the container.
     const ageMs = processAgeMs(pid);
     if (ageMs === undefined) return undefined;
     const read: ContainerMetrics = { ...usage, atMs: Date.now(), pid, ageMs, isLast: false };
@@ -94,7 +108,7 @@ export class TaskMetrics {
     const { client } = this.#context;
     const options = { signal, timeoutMs: METRICS_TIMEOUT_MS };
     const isRunning = pid > 0 && processAgeMs(pid) !== undefined;
-    // Ids contain no characters that are special in filters.
+    // The id needs no escaping, because ids contain no characters that are special in containerd's filters.
     const [{ metrics }, task] = await Promise.all([
       client.tasks.metrics({ filters: [`id==${id}`] }, options).catch((error) => {
         if (isNotFound(error)) return { metrics: [] };
@@ -131,7 +145,10 @@ export class TaskMetrics {
 /** Resource usage of a container, as its cgroup reports it. */
 export type CgroupUsage = Omit<ContainerMetrics, "atMs" | "pid" | "exitCode" | "isLast" | "ageMs">;
 
-/** Reads the same counters of the kernel as the shim of runc and crun, which takes a tenth of the time of a call to containerd. */
+/**
+ * Reads a container's resource usage from the same kernel counters as the shim of runc and crun. This takes a
+ * tenth of the time of a call to containerd.
+ */
 export class CgroupMetrics {
   readonly #root: string;
   readonly #namespace: string;
@@ -173,7 +190,7 @@ function unifiedUsage(path: string): CgroupUsage {
   const read = (file: string) => Deno.readTextFileSync(`${path}/${file}`);
   const readOptional = (file: string) => existsSync(`${path}/${file}`) ? read(file) : "";
   const cpu = read("cpu.stat");
-  const disk = readOptional("io.stat"); // missing if the controller is off
+  const disk = readOptional("io.stat"); // the file is missing if the io controller is disabled
   return {
     cgroupVersion: 2,
     cpuUs: valueOf(cpu, "usage_usec"),

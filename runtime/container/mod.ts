@@ -78,7 +78,7 @@ import { KeptFiles, measureContainers } from "./usage.ts";
 export const MAX_ID_LENGTH = 76;
 
 export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft"> {
-  /** Whether the agent has its own containerd instance. False if it uses an existing one. */
+  /** Whether the agent runs a private containerd. False if it uses an existing containerd. */
   isPrivate: boolean;
   /** Directory with the volumes and logs. */
   dataDir: string;
@@ -156,7 +156,8 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const beganMs = performance.now();
         const pid = await startTask(this.#context, id, signal);
-        // The program may have run for most of this call.
+        // Subtract the duration of this call, because the program may already have been running for most of
+        // it.
         return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
       },
     });
@@ -224,7 +225,8 @@ export class ContainerdEngine implements ContainerEngine {
         }
         this.#pauseGuards.add(id);
         const { client, io } = this.#context;
-        // The shim of containerd 1.6.20 has hung during a pause, so it gets one such change at a time.
+        // Do not pause while an exec process is starting. The shim of containerd 1.6.20 has been seen to hang
+        // during a pause.
         await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
       },
     });
@@ -347,7 +349,7 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change("set network rules of", id, {
       work: async (signal) => {
         const { record } = await this.#find("set network rules of", id);
-        // Stored first, so that a restart applies the rules if the next call fails.
+        // Store the rules before applying them, so that a restart applies them even if `setRules` fails.
         await updateLabels(this.#context, id, {
           labels: recordLabels({ networkRules: rules ?? null }),
           signal,
@@ -362,10 +364,14 @@ export class ContainerdEngine implements ContainerEngine {
     });
   }
 
-  /** Updates the resolv.conf of all containers after a change of the host's. Throws if containerd does not answer. */
+  /**
+   * Updates the resolv.conf of all containers after the host's resolv.conf has changed. Throws if containerd
+   * does not respond.
+   */
   async renewResolvers(host: HostResolvers, signal: AbortSignal): Promise<void> {
     for (const { id } of await listContainers(this.#context, signal)) {
-      // Unseen, or else the garbage collection at an agent's start would take a killed agent's leftovers for busy, and skip them.
+      // Hide this lock from garbage collection. Otherwise, the collection at the agent's start would consider
+      // a killed agent's leftovers busy, and skip them.
       await this.#mutex.run(id, async () => {
         const container = await findContainer(this.#context, id, signal);
         const record = container && decodeRecord(container);
@@ -374,7 +380,10 @@ export class ContainerdEngine implements ContainerEngine {
     }
   }
 
-  /** Only logs a failure, which a container can cause by filling its disk. */
+  /**
+   * Updates one container's resolv.conf. Only logs a failure, because a container can cause one by filling
+   * its disk.
+   */
   async #renewResolvers(id: string, record: EngineRecord, host: HostResolvers): Promise<void> {
     await renewResolvers(this.#context, { id, record, host }).catch((error) =>
       this.#context.log.warn("cannot update the resolv.conf of a workload", { id, reason: reasonOf(error) })

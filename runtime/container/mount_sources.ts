@@ -1,4 +1,7 @@
-/** The sources of an existing container's mounts: which were replaced, and which its next start opens. */
+/**
+ * Detects mounts of a running container whose host source was replaced, and changes the sources that the
+ * container's next start will mount.
+ */
 
 import { posix } from "node:path";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
@@ -22,13 +25,19 @@ import {
 } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 
-/** Runtimes whose task has the container's mounts in the node's kernel. */
+/**
+ * Runtimes for which the container's mounts are visible in the host's kernel, in the mount table of the
+ * task's process.
+ */
 const WITH_MOUNT_TABLE = ["runc", "crun", "vm"];
 
 /** Label with the {@linkcode PendingTargets} as JSON. */
 const PENDING_LABEL = `${ENGINE_PREFIX}pendingTargets`;
 
-/** The targets of the mounts whose sources were changed while the task with this pid was running, which keeps the former ones. */
+/**
+ * The targets of the mounts whose sources were changed while the task with this pid was running. The task
+ * still has the old sources mounted.
+ */
 interface PendingTargets {
   pid: number;
   targets: string[];
@@ -46,7 +55,7 @@ export async function replacedMounts(
     if (!isDirectoryMount(mount) || mount.isOfImage || isKernelPath(mount.source)) continue;
     const { base, subpath } = context.folders.split(mount);
     if (subpath === "") continue;
-    const realBase = await Deno.realPath(base).catch(() => base); // a mirrored volume may be away
+    const realBase = await Deno.realPath(base).catch(() => base); // a mirrored volume may not be mounted
     mounts.push({
       source: posix.join(realBase, subpath),
       target: mount.destination,
@@ -59,7 +68,8 @@ export async function replacedMounts(
   if (process?.status !== Status.RUNNING && process?.status !== Status.PAUSED) return [];
   const { pid } = process;
   const task = parseMountTable(await readIfThere(`/proc/${pid}/mountinfo`));
-  // Checked after reading, because the process may have ended and its pid may have been reused.
+  // Check the pid after reading the mount table, because the process may have exited and the pid may have
+  // been reused.
   if (task.length === 0 || !await isProcessOf(container.id, pid).catch(() => false)) return [];
   const startedAtMs = Date.now() - (processAgeMs(pid) ?? 0);
   const targets = pendingTargets(container, pid);
@@ -70,7 +80,8 @@ export async function replacedMounts(
     node: readMountTable(),
     task,
   });
-  // Root has chosen the new sources already, so there is nothing to ask.
+  // Report a pending change like a deleted source without files. Root has already chosen the new source, so
+  // no confirmation is needed.
   const relinked = { cause: "deleted", location: "", hasFiles: false } as const;
   return [
     ...replaced,

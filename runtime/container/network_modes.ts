@@ -12,8 +12,9 @@ const HOST_NETWORK: ContainerNetwork = { netnsPath: "", address: "", gateway: "1
 type Networked = Pick<ContainerSpec, "id" | "networkMode">;
 
 /**
- * Returns the network in which a container starts, and creates it if it is its own. With the network of another container it also gets
- * the user namespace that owns it. Throws `precondition` if that container has no network, or lacks the user namespace.
+ * Returns the network in which a container starts, and creates the network if the container has one of its
+ * own. A container that joins another container's network also joins the user namespace that owns that
+ * network. Throws `precondition` if the other container has no network, or lacks a required user namespace.
  */
 export async function enterNetwork(
   { network }: Pick<EngineContext, "network">,
@@ -37,12 +38,15 @@ export async function enterNetwork(
   return joined;
 }
 
-/** Returns the address that leads to a container; empty if it has none of its own. */
+/** Returns a container's IP address, or an empty string if the container has no network of its own. */
 export function ownAddress({ networkMode }: Partial<Networked>, { address }: ContainerNetwork): string {
   return networkMode === undefined ? address : "";
 }
 
-/** Returns the names and name servers that a container takes from the one whose network it joins; none for others. Throws `precondition`. */
+/**
+ * Returns the hostname, DNS settings and extra hosts that a container inherits from the container whose
+ * network it joins. Returns an empty object for other network modes. Throws `precondition`.
+ */
 export async function inheritedNames(
   context: Pick<EngineContext, "client">,
   { networkMode }: Networked,
@@ -56,7 +60,7 @@ export async function inheritedNames(
   return { hostname, dns, dnsSearch, extraHosts };
 }
 
-/** Reports whether two processes are in different network namespaces. False if one has ended. */
+/** Returns whether two processes are in different network namespaces. Returns false if either has exited. */
 export async function areApart(pids: readonly [number, number]): Promise<boolean> {
   const [a, b] = await Promise.all(
     pids.map((pid) => Deno.readLink(`/proc/${pid}/ns/net`).catch(ignoreMissing)),

@@ -17,18 +17,25 @@ import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 
-/** Name of the file with a container's file system, in the top directory of its snapshot. */
+/**
+ * Name of the disk image with a container's own file system. The image is in the top directory of the
+ * container's snapshot.
+ */
 export const DISK_IMAGE = ".hypercore-disk.ext4";
 
 const TIMEOUT_MS = 5 * 60_000;
 /** Magic number by which statfs(2) identifies btrfs. */
 const BTRFS_MAGIC = 0x9123683e;
-/** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
+/**
+ * Arguments for mke2fs. A new image reads as zeros, so mke2fs need not write the inode tables and the
+ * journal.
+ */
 const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES},^resize_inode ` +
   "-E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
 /**
- * With `loop`, mount(8) uses the device that the image already has, and the kernel frees the device after the last unmount. Without
- * `noinit_itable`, ext4 zeroes the inode tables later, for which the device punches holes into the image.
+ * Mount options for a container's disk image. With `loop`, mount(8) reuses the image's loop device if there
+ * is one, and the kernel frees the device after the last unmount. Without `noinit_itable`, ext4 would zero
+ * the inode tables later, which makes the loop device punch holes into the image.
  */
 const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
 /** Number and size in bytes of the files that {@linkcode OwnDisks.holdSpare} writes. */
@@ -36,23 +43,24 @@ const [SPARE_FILES, SPARE_FILE_BYTES] = [8, 32 << 10];
 
 /** Result of {@linkcode OwnDisks.open}. */
 export interface OwnDisk {
-  /** Mounts of the container's root file system, which replace those of its snapshot. */
+  /** Mounts of the container's root file system, to be used instead of the snapshot's mounts. */
   mounts: Mount[];
   /** Whether the file system was created by this call. */
   isNew: boolean;
 }
 
 /**
- * File systems of the containers that have a disk limit: an ext4 image of that size each, on a loop device. The image is in the
- * container's snapshot, so containerd removes or keeps it with that. It has the overlay's upper directory in `layer/fs`, and the
- * container's files such as /etc/hosts in `etc`. See docs/explanations/containers.md.
+ * Manages the file systems of containers that have a disk limit. Each is an ext4 image of that size on a loop
+ * device. The image is stored in the container's snapshot, so containerd removes or keeps it together with
+ * the snapshot. The image contains the overlay's upper directory in `layer/fs`, and generated files such as
+ * /etc/hosts in `etc`. See docs/explanations/containers.md.
  */
 export class OwnDisks {
   readonly #dir: string;
   readonly #reserve: number;
   readonly #reclaim: Reclaim | undefined;
   readonly #log: Log;
-  /** Keeps two creations from counting on the same free space. */
+  /** Serializes the creation of images, so that two creations do not count on the same free space. */
   readonly #creating = new Mutex();
 
   /** `reserve` is the fraction of the node's disk that a new file system must leave free. */
@@ -64,8 +72,9 @@ export class OwnDisks {
   }
 
   /**
-   * Mounts a container's file system for a new task, after creating it if the snapshot has none. Throws `exhausted` if the node has no
-   * room for it, and `failed` if it is damaged. Call {@linkcode release} also after a failure.
+   * Mounts a container's file system for a new task. Creates the file system first if the snapshot has none.
+   * Throws `exhausted` if the node has too little free space, and `failed` if the file system is damaged.
+   * Call {@linkcode release} even after a failure.
    */
   async open(id: string, options: { snapshot: readonly Mount[]; bytes: number }): Promise<OwnDisk> {
     const { snapshot, bytes } = options;
@@ -112,12 +121,17 @@ export class OwnDisks {
     return `${this.#path(id)}/etc`;
   }
 
-  /** Returns the mounts of a running container's root file system: those of its snapshot, unless it has a file system of its own. */
+  /**
+   * Returns the mounts of a running container's root file system. These are the snapshot's mounts, unless the
+   * container has a file system of its own.
+   */
   rootOf(id: string, snapshot: Mount[]): Mount[] {
     return this.#isMounted(id) ? this.#overlay(id, snapshot) : snapshot;
   }
 
-  /** Returns the level of a container's file system; undefined if none is mounted. */
+  /**
+   * Returns the total and free capacity of a container's own file system, or undefined if none is mounted.
+   */
   async level(id: string): Promise<DiskLevel | undefined> {
     try {
       return this.#isMounted(id) ? await diskLevelOf(this.#path(id)) : undefined;
@@ -126,7 +140,10 @@ export class OwnDisks {
     }
   }
 
-  /** Returns the unused space of a mounted file system to the node, for one that is only kept to be read. Logs a failure. */
+  /**
+   * Trims a container's mounted file system, which returns the unused space to the node. Meant for a disk
+   * that is kept only to be read. Logs a failure instead of throwing.
+   */
   async shrink(id: string): Promise<void> {
     if (!this.#isMounted(id)) return;
     try {
@@ -142,15 +159,21 @@ export class OwnDisks {
     }
   }
 
-  /** Unmounts a container's file system, if it has one. Its loop device is freed once no task uses it. Idempotent. */
+  /**
+   * Unmounts a container's file system, if it has one. The loop device is freed once no task uses it.
+   * Idempotent.
+   */
   async release(id: string): Promise<void> {
     if (!existsSync(this.#path(id))) return;
-    // A program, because the call blocks until all data is written.
+    // Run umount(8) instead of making the system call, which blocks until all data is written.
     while (this.#isMounted(id)) await run("umount", "--lazy", "--", this.#path(id));
     await removeIfThere(this.#path(id));
   }
 
-  /** Deletes the image in a snapshot. containerd would free its space only some time after the snapshot's removal. */
+  /**
+   * Deletes the disk image in a snapshot, to free the space at once. containerd would free it only some time
+   * after the snapshot's removal.
+   */
   async deleteImage(snapshot: readonly Mount[]): Promise<void> {
     const [top] = snapshotLayers(snapshot) ?? [];
     if (top !== undefined) await removeIfThere(`${top}/${DISK_IMAGE}`);
@@ -161,7 +184,10 @@ export class OwnDisks {
     return directories(this.#dir);
   }
 
-  /** Creates an image atomically and durably. All its space is allocated, so that writes succeed also when the node's disk is full. */
+  /**
+   * Creates a disk image atomically and durably. All space is allocated up front, so that writes succeed even
+   * when the node's disk is full.
+   */
   async #create(dir: string, bytes: number): Promise<void> {
     const draft = `${dir}/${DISK_IMAGE}.new`;
     await removeIfThere(draft);
@@ -177,7 +203,7 @@ export class OwnDisks {
     }
     try {
       await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
-      // Otherwise, btrfs needs new space for each change.
+      // Disable copy-on-write, or btrfs would need new space for each write to the image.
       if ((await statfs(dir)).type === BTRFS_MAGIC) await run("chattr", "+C", draft);
       await Deno.truncate(draft, bytes);
       await run("mke2fs", ...FORMAT.split(" "), draft);
@@ -217,7 +243,8 @@ export class OwnDisks {
 }
 
 async function mount(image: string, dir: string): Promise<void> {
-  // The runtime reaches the files in `etc` as the root of the container's user namespace.
+  // Others may traverse the directory, because the runtime opens the files in `etc` as root of the
+  // container's user namespace.
   await Deno.mkdir(dir, { recursive: true, mode: 0o711 });
   try {
     await run("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", image, dir);
@@ -232,7 +259,10 @@ async function mount(image: string, dir: string): Promise<void> {
   }
 }
 
-/** Creates the directories of the overlay atomically. Its root directory gets the owner and mode of `top`, the snapshot's directory. */
+/**
+ * Creates the directories of the overlay atomically. The overlay's root directory gets the owner and mode of
+ * `top`, the snapshot's directory.
+ */
 async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTopVisible: boolean }) {
   const draft = `${dir}/layer.new`;
   await removeIfThere(draft, { recursive: true });
@@ -240,12 +270,15 @@ async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTo
   const { uid, gid, mode } = await Deno.stat(top);
   await Deno.chown(`${draft}/fs`, uid, gid);
   await Deno.chmod(`${draft}/fs`, mode! & 0o7777);
-  // A whiteout, which hides the image from the container.
+  // Create an overlayfs whiteout, which hides the disk image file from the container.
   if (isTopVisible) await run("mknod", `${draft}/fs/${DISK_IMAGE}`, "c", "0", "0");
   await Deno.rename(draft, `${dir}/layer`);
 }
 
-/** Makes ext4 give up the 2 MiB that it sets aside per CPU for small files, which fstrim skips. It does so when it runs out of space. */
+/**
+ * Makes ext4 release the 2 MiB per CPU that it preallocates for small files, and that fstrim would skip. ext4
+ * releases them when it runs out of space, so this briefly fills the file system.
+ */
 async function dropPreallocations(dir: string): Promise<void> {
   const args = [`--length=${(await diskLevelOf(dir)).total.bytes}`, `${dir}/filler`];
   await runCommand({ program: "fallocate", args, timeoutMs: TIMEOUT_MS });

@@ -1,19 +1,23 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 
-/** Interval at which the agent shows the guards that it runs, milliseconds. */
+/** Interval between the agent's heartbeats to the cleanup processes of paused containers, in milliseconds. */
 const HEARTBEAT_MS = 1_000;
-/** Time without a heartbeat after which a container is resumed, seconds. */
+/** Time without a heartbeat from the agent after which a paused container is resumed, in seconds. */
 const SILENCE_SECONDS = 10;
 
-/** Resumes a task when its input ends or is silent. Its arguments are containerd's socket, the namespace and the container's id. */
+/**
+ * Shell script that resumes a paused task when stdin closes or stays silent. The arguments are containerd's
+ * socket, the namespace and the container's id.
+ */
 const GUARD = /* sh */ `trap '' HUP INT TERM
 while [ -n "$(timeout -s KILL ${SILENCE_SECONDS} head -c 1)" ]; do :; done
 exec ctr --address "$1" --namespace "$2" tasks resume "$3"`;
 
 /**
- * Keeps an agent that is killed or hangs from leaving containers paused. Each paused container has a process that reads the agent's
- * heartbeats from a pipe, and resumes the container when they end. Without containerd's `ctr`, only an agent resumes it.
+ * Ensures that containers do not stay paused if the agent is killed or hangs. Each paused container has a
+ * cleanup process, which reads the agent's heartbeats from a pipe and resumes the container when they stop.
+ * The process needs containerd's `ctr`; without `ctr`, only an agent can resume the container.
  */
 export class PauseGuards implements AsyncDisposable {
   readonly #client: Pick<ContainerdClient, "socket" | "namespace">;
@@ -23,7 +27,7 @@ export class PauseGuards implements AsyncDisposable {
     this.#client = client;
   }
 
-  /** Guards a container that is about to be paused. */
+  /** Starts the cleanup process for a container that is about to be paused. */
   add(id: string): void {
     if (this.#guards.has(id)) return;
     const command = new Deno.Command("/bin/sh", {
@@ -38,7 +42,7 @@ export class PauseGuards implements AsyncDisposable {
     this.#guards.set(id, { process, heartbeats: sendHeartbeats(process.stdin) });
   }
 
-  /** Ends the guard of a container that is no longer paused, if it has one. */
+  /** Kills the cleanup process of a container that is no longer paused, if there is one. */
   async remove(id: string): Promise<void> {
     const guard = this.#guards.get(id);
     if (guard === undefined) return;
@@ -48,7 +52,10 @@ export class PauseGuards implements AsyncDisposable {
     await guard.process.status;
   }
 
-  /** Lets the guards resume their containers. Does not wait for that, because containerd may hang. */
+  /**
+   * Closes the pipes, so that the cleanup processes resume their containers. Does not wait for them, because
+   * containerd may hang.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const { process, heartbeats } of this.#guards.values()) {
       process.unref();
@@ -58,11 +65,11 @@ export class PauseGuards implements AsyncDisposable {
   }
 }
 
-/** Writes to a guard's pipe until the disposal, which closes it. */
+/** Writes heartbeats to the pipe of a cleanup process. Disposing the result closes the pipe. */
 function sendHeartbeats(pipe: WritableStream<Uint8Array>): AsyncDisposable {
   const writer = pipe.getWriter();
   const beat = new TextEncoder().encode(".");
-  // The pipe breaks when the guard has ended.
+  // Stop when a write fails: the pipe breaks when the cleanup process has exited.
   const stop = () => clearInterval(timer);
   const timer = setInterval(() => writer.write(beat).catch(stop), HEARTBEAT_MS);
   return { [Symbol.asyncDispose]: () => writer.close().then(stop, stop) };

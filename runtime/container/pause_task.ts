@@ -3,12 +3,16 @@ import { sleep } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
-/** Time for which a freeze is repeated, and the delay between the attempts; milliseconds. Other containers may be paused meanwhile. */
+/**
+ * How long to retry freezing a container, and the delay between attempts, in milliseconds. Other containers
+ * may remain paused during the retries.
+ */
 const [FREEZE_MS, FREEZE_AGAIN_MS] = [5_000, 20];
 
 /**
- * Pauses a container's task. A process cannot freeze while it waits for a disk. With cgroups v1, runc then soon gives up and lets the
- * container run, so this tries again. Throws `unavailable` if that does not help.
+ * Pauses a container's task. A process cannot be frozen while it waits for a disk. With cgroups v1, runc then
+ * soon gives up and lets the container run, so this function retries. Throws `unavailable` if the retries
+ * fail too.
  */
 export async function pauseTask(
   { tasks }: Pick<ContainerdClient, "tasks">,

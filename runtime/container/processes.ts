@@ -4,18 +4,20 @@ import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
 const TICKS_PER_SECOND = 100;
 /** Index of the start time among the fields of /proc/PID/stat after the command name. The unit is ticks since boot; see proc(5). */
 const START_FIELD = 19;
-/** Index of the process group among them. */
+/** Index of the process group among the fields of /proc/PID/stat after the command name. */
 const GROUP_FIELD = 2;
 
 /**
- * Returns the pid of the process that is PID 1 in a container; undefined if it has ended or runs in a virtual machine. Reads only the
- * kernel's files, so it works while the container's shim hangs.
+ * Returns the host pid of the process that is PID 1 in a container. Returns undefined if the process has
+ * exited or runs in a virtual machine. Reads only the kernel's files, so it works while the container's shim
+ * hangs.
  */
 export async function findInitProcess(namespace: string, id: string): Promise<number | undefined> {
   for (const hierarchy of await cgroupHierarchies()) {
     const pids = (await readIfThere(`${hierarchy}/${namespace}/${id}/cgroup.procs`)).split("\n");
     for (const pid of pids.filter((each) => each !== "")) {
-      // The process's ids in the host's pid namespace, then in each nested one.
+      // `NSpid` lists the process's pid in the host's pid namespace, followed by its pid in each nested
+      // namespace.
       const [, inside] = /^NSpid:\t\d+\t(\d+)$/m.exec(await readIfThere(`/proc/${pid}/status`)) ?? [];
       if (inside === "1") return Number(pid);
     }
@@ -36,8 +38,9 @@ export async function isProcessOf(containerId: string, pid: number): Promise<boo
 }
 
 /**
- * Returns the process group that a runtime has created for an exec process. With runc that has the id of the process, and with crun the
- * id of a parent that has ended. Never returns the group of another living process, such as a shim. Throws if the process does not exist.
+ * Returns the id of the process group that the runtime created for an exec process. With runc this is the pid
+ * of the process itself, and with crun the pid of a parent that has exited. Never returns the group of
+ * another live process, such as a shim. Throws if the process does not exist.
  */
 export async function ownGroupOf(pid: number): Promise<number> {
   const group = Number(statFields(await Deno.readTextFile(`/proc/${pid}/stat`))[GROUP_FIELD]);
@@ -52,7 +55,7 @@ export function processAgeMs(pid: number): number | undefined {
   try {
     return parseAgeMs(Deno.readTextFileSync(`/proc/${pid}/stat`), Deno.readTextFileSync("/proc/uptime"));
   } catch {
-    return undefined; // the process has ended
+    return undefined; // the process has exited
   }
 }
 

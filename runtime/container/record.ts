@@ -21,10 +21,10 @@ export const ENGINE_PREFIX = "hypercore.engine/";
 /** Label that contains the id of the container to which a snapshot belongs. */
 export const SNAPSHOT_OWNER_LABEL = `${ENGINE_PREFIX}container`;
 
-/** Maximum size of a containerd label's key and value together, bytes. */
+/** Maximum size of a containerd label's key and value together, in bytes. */
 export const MAX_LABEL_BYTES = 4096;
 
-/** Maximum size of all labels of a container as JSON, bytes. */
+/** Maximum size of all labels of a container as JSON, in bytes. */
 export const MAX_LABELS_BYTES = 1 << 20;
 
 /** Key of the container extension that stores labels above containerd's size limit. */
@@ -45,9 +45,9 @@ export interface EngineRecord {
   chainId: string;
   /** Number of the stop signal. */
   stopSignal: number;
-  /** Null unless the runtime is `vm`. */
+  /** The container's virtual machine. Null unless the runtime is `vm`. */
   vm: VmInfo | null;
-  /** Empty without a network. */
+  /** IP address of the container; empty if it has no network of its own. */
   address: string;
   /** Restrictions of the container's connections; null for none. */
   networkRules: NetworkRules | null;
@@ -59,19 +59,25 @@ export interface EngineRecord {
   userNamespaceNeed: string | null;
 }
 
-/** The options of a container that restarts use. */
+/** The options of a container that are stored for use at restarts. */
 type StoredOptions =
   & Partial<ReturnType<typeof storedOptions>>
   & Pick<ContainerSpec, "runtime" | "tty" | "stdin">;
 
-/** Returns the options of a container without those that can be secret or large, which its OCI spec has, and those that can change. */
+/**
+ * Returns the container options to store in the record. Omits options that can be secret or large, which the
+ * OCI spec already contains, and options that can change later.
+ */
 export function storedOptions(spec: ContainerSpec) {
   const { env: _, args: _args, process: _process, security: _security, ulimits: _ulimits, ...plain } = spec;
   const { files: _files, signatures: _signatures, networkRules: _rules, labels: _labels, ...stored } = plain;
   return stored;
 }
 
-/** Returns what a record says about the virtual machine of a runtime. */
+/**
+ * Returns the virtual machine details to store in a container's record, or null if the runtime uses no
+ * virtual machine.
+ */
 export function storedVm({ vm }: ResolvedRuntime): VmInfo | null {
   return vm ? { provider: vm.provider, accelerator: vm.accelerator, kernel: vm.boot.release } : null;
 }
@@ -143,7 +149,7 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
     try {
       return text === undefined ? otherwise : JSON.parse(text) as T;
     } catch {
-      // The label was modified manually.
+      // The label is not valid JSON, so it was modified manually.
       return otherwise;
     }
   };
