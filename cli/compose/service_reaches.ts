@@ -8,11 +8,12 @@ import type { Reach } from "./types.ts";
 import { isPublicPath } from "../../agent/spec/mounts.ts";
 
 /**
- * Adds what services use in the cluster and on their nodes, beyond their application. This depends on their spawn requests only, so it
- * does not matter which keys have led to them.
+ * Records the cluster and node resources that services use outside their application. Looks only at the spawn
+ * requests, so it does not matter which Compose keys caused the access.
  *
- * Volumes, networks and secrets are the application's own if their names begin with its name. That proves nothing if the files have
- * chosen this name. Returns the application, and everything that counts as its own because of that name.
+ * Volumes, networks and secrets belong to the application if their names begin with the application's name.
+ * That proves nothing if the Compose files chose the name. So this function returns the application and all
+ * resources that count as its own only because of the name.
  */
 export function addServiceReaches(
   services: readonly ReadService[],
@@ -44,13 +45,14 @@ function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name
     if (type === "bind" && !isPublicPath(source)) yield ["folder", `${source}:${readOnly ? "ro" : "rw"}`];
   }
   for (const device of template.devices) yield ["device", device];
-  // A profile is named by its checksum, so that another one needs a new consent.
+  // Identify a seccomp profile by its checksum, so that a changed profile needs new consent.
   const seccomp = ["", "unconfined"].includes(template.seccomp)
     ? template.seccomp
     : `sha256:${createHash("sha256").update(template.seccomp).digest("hex").slice(0, 32)}`;
   const kernel = template.runtime?.options.kernel;
   if (kernel !== undefined) yield ["privilege", `kernel ${JSON.stringify(kernel)}`];
-  // One value at a time, because only the first option of a request is named.
+  // Check one value at a time, because `weakerContainment` reports only the first offending option of a
+  // request.
   for (const [field, value] of Object.entries({ ...template, seccomp })) {
     for (const part of Array.isArray(value) ? value.map((item) => [item]) : [value]) {
       const option = weakerContainment({ [field]: part });

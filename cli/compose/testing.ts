@@ -5,10 +5,16 @@ import type { ComposeApplication, ComposeInput } from "./types.ts";
 import { planMountsOffline } from "../commands/apps/mounts/mod.ts";
 import type { CopyPlan } from "../commands/apps/mounts/copies.ts";
 
-/** Files that a test creates in a new folder, by path; `null` creates a subfolder, `link` a symbolic link. */
+/**
+ * Files that a test creates in a new directory, by path. `null` creates a subdirectory, and `link` a symbolic
+ * link.
+ */
 export type TestFiles = Readonly<Record<string, string | Uint8Array | null | { link: string }>>;
 
-/** Reads an application from files in a temporary folder named `shop`, with the mounts of a deployment from elsewhere. */
+/**
+ * Reads an application from files in a temporary directory named `shop`. Plans the mounts as if deploying
+ * from a machine that is not a node.
+ */
 export async function readFiles(
   files: TestFiles,
   input: Partial<ComposeInput> = {},

@@ -5,31 +5,41 @@ import type { ResolvedPath } from "./project_path.ts";
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {
   /**
-   * Paths given with `-f`; later files override earlier ones. If empty, COMPOSE_FILE lists the files. If it is not set either,
-   * `cwd` and its parent folders are searched for `compose.yaml` and the other default names.
+   * Paths given with `-f`; later files override earlier ones. If empty, COMPOSE_FILE lists the files. If that
+   * variable is unset too, `cwd` and its parent directories are searched for `compose.yaml` and the other
+   * default names.
    */
   files: readonly string[];
-  /** Name given with `-p`. The default is COMPOSE_PROJECT_NAME, the file's `name`, or the name of its folder, in this order. */
+  /**
+   * Name given with `-p`. The default is COMPOSE_PROJECT_NAME, the file's `name`, or the name of the project
+   * directory, in this order.
+   */
   projectName?: string;
-  /** Absolute path of `--project-directory`. It replaces the folder of the first file, and `cwd` in the search for files. */
+  /**
+   * Absolute path given with `--project-directory`. Overrides the default project directory, which is that of
+   * the first file, and replaces `cwd` in the search for Compose files.
+   */
   projectDirectory?: string;
-  /** Profiles given with `--profile`. If empty, those of COMPOSE_PROFILES are active. */
+  /** Profiles given with `--profile`. If empty, COMPOSE_PROFILES lists the active profiles. */
   profiles: readonly string[];
-  /** Services that the command names. They are active whatever their profiles. */
+  /** Services named on the command line. They are active regardless of their profiles. */
   services?: readonly string[];
   /** Paths given with `--env-file`. If empty, `.env` beside the first Compose file is read, if it exists. */
   envFiles: readonly string[];
   /** Environment variables of the process. They override variables from files. */
   environment: Readonly<Record<string, string>>;
-  /** The directory that `~` and `${HOME}` mean, if that is not the HOME of `environment`. */
+  /** The directory that `~` and `${HOME}` expand to, if different from HOME in `environment`. */
   home?: string;
   /** Absolute path of the working directory. */
   cwd: string;
 }
 
-/** A folder of this machine that shows the live files of an application, or fails while they are on another node. */
+/**
+ * A managed directory on this machine. It exposes the live files of an application; access fails while the
+ * files are on another node.
+ */
 export interface CoveredFolder {
-  /** Absolute, without symbolic links. */
+  /** Absolute path, without symbolic links. */
   path: string;
   application: string;
 }
@@ -39,44 +49,61 @@ export interface ComposeApplication {
   application: Application;
   /** Names of the services whose profiles are not active. */
   inactiveServices: readonly string[];
-  /** The services before `up --scale`, which does not change what their mounts become. */
+  /**
+   * The services as they were before `up --scale` was applied. Mounts are planned from these, so that scaling
+   * does not change them.
+   */
   unscaled?: Application["services"];
-  /** What COMPOSE_REMOVE_ORPHANS and COMPOSE_IGNORE_ORPHANS ask for. */
+  /** How to treat orphaned services, as set by COMPOSE_REMOVE_ORPHANS or COMPOSE_IGNORE_ORPHANS. */
   orphans?: "remove" | "ignore";
   /** Notes for the user about differences from Docker Compose, in the order of the files. */
   notes: readonly Note[];
   localMounts: readonly LocalMount[];
-  /** Paths of the nodes that `x-hypercore.excluded_folders` keeps from becoming volumes. */
+  /** Host paths that `x-hypercore.excluded_folders` keeps from being converted to volumes. */
   excludedFolders: readonly string[];
   /** Images to build and push before the deployment. */
   builds: readonly ImageBuild[];
-  /** Real path of the project's folder. */
+  /** Path of the project directory, with symbolic links resolved. */
   folder: string;
-  /** The directory that `~` and `${HOME}` mean in its files; absent if they use neither. */
+  /** The directory that `~` and `${HOME}` expand to. Absent if the Compose files use neither. */
   userHome?: string;
-  /** False for a home directory or /tmp, whose other files are not the project's. */
+  /**
+   * Whether the other files in the project directory belong to the project. False for a home directory or
+   * /tmp.
+   */
   ownsFolder: boolean;
-  /** Everything that the files reach outside the project or the application. */
+  /** Everything that the Compose files access outside the project or application. */
   reaches: readonly Reach[];
-  /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
+  /**
+   * The application with its volumes and networks, if the Compose files chose the application's name. Any of
+   * these that already exist need consent too.
+   */
   ownIfNew: readonly Reach[];
-  /** The same with the application's secrets, if the directory has given the name. It counts only if a workload could rename that directory. */
+  /**
+   * The application with its volumes, networks and secrets, if the application is named after the project
+   * directory. These need consent only if a workload could have renamed the directory.
+   */
   ownByDirectory: readonly Reach[];
-  /** The paths of this machine that a deployment reads for itself, such as env files and build contexts, also optional ones that are missing. */
+  /**
+   * Local paths that the CLI reads for the deployment, such as env files and build contexts. Includes
+   * optional files that are missing.
+   */
   sourcePaths: readonly ResolvedPath[];
-  /** The paths of this machine that services mount or get copies of. Empty until the mounts are planned. */
+  /** Local paths that services mount or get copies of. Empty until the mounts are planned. */
   mountedPaths: readonly ResolvedPath[];
-  /** Those of all applications. */
+  /** The managed directories of all applications on this machine. */
   covered: readonly CoveredFolder[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */
 export interface Reach {
   /**
-   * - on this machine: a `file` or folder, a `variable` of the user's environment, an option of a `build`
+   * What is accessed:
+   * - on this machine: a `file` or directory, a `variable` of the user's environment, an option of a `build`
    * - in the cluster: an `application`, `secret`, `volume` or `network`
-   * - on a node: a `folder`, a `device`, or a `privilege` that weakens the containment
-   * - only where a workload could have written the files: a symbolic `link` out of a writable path, and a new `mount` of a host path
+   * - on a node: a directory (`folder`), a `device`, or a `privilege` that weakens isolation
+   * - only if a workload could have written the Compose files: a symbolic `link` out of a writable path, or a
+   *   new `mount` of a host path
    */
   kind:
     | "file"
@@ -92,26 +119,32 @@ export interface Reach {
     | "device"
     | "privilege";
   name: string;
-  /** Where symbolic links lead a `folder` or `device` on the nodes; absent without links. A `file` has its target as its name. */
+  /**
+   * The paths to which a host directory or device resolves on the nodes. Absent if no symbolic links are
+   * involved. For the kind `file`, `name` is already the resolved path.
+   */
   targets?: string[];
-  /** Keys of the Compose files, or variable files, that use it. */
+  /** The Compose keys or variable files that cause the access. */
   usedBy: string[];
 }
 
-/** A mount of a file or folder of the project. */
+/** A bind mount of a file or directory that belongs to the project. */
 export interface LocalMount {
   service: string;
   target: string;
-  /** Absolute. */
+  /** Absolute path of the mount's source on this machine. */
   path: string;
   isReadOnly: boolean;
-  /** Relative to the project's folder, such as `./data`, `../data` or `.`. */
+  /** The source path relative to the project directory, such as `./data`, `../data` or `.`. */
   label: string;
 }
 
 /** An image to build from local files. */
 export interface ImageBuild {
-  /** Name in the builder and in the cluster. After the build, the caller sets `image_digest` in the templates that have it. */
+  /**
+   * Name of the image in the builder and in the cluster. After the build, the caller sets `image_digest` in
+   * the templates that use this image.
+   */
   image: string;
   /** Arguments of `docker build`. The last one is the context: an absolute path or a URL. */
   arguments: readonly string[];
@@ -119,38 +152,42 @@ export interface ImageBuild {
   isAlwaysBuilt?: true;
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
-  /** The paths of this machine that the builder opens. */
+  /** The local paths that the image builder opens. */
   inputs?: readonly BuildInput[];
 }
 
 /** A path of this machine that a builder opens. */
 export interface BuildInput {
   /**
-   * Builders find a `default-dockerfile` and an `ignore-file` by their names. Docker prefers the first default Dockerfile, and buildah the
-   * last. A `direct` input is a local cache or a key or socket of ssh, which no copy can stand for.
+   * How the builder uses the path. It finds a `default-dockerfile` and an `ignore-file` by file name; Docker
+   * prefers the first default Dockerfile, and buildah the last. A `direct` input is a local cache or an SSH
+   * key or socket, which cannot be replaced with a copy.
    */
   role: "context" | "dockerfile" | "default-dockerfile" | "ignore-file" | "secret" | "direct";
   resolved: ResolvedPath;
   /** The argument of the builder that names the path. */
   argument?: string;
-  /** The end of that argument that is the path, if that is not all of it. */
+  /** The path at the end of `argument`, if the argument contains more than the path. */
   text?: string;
 }
 
-/** The names of a project. */
+/** The application and service names of a Compose project. */
 export interface ProjectOutline {
-  /** Name of its application. */
+  /** Name of the application in the cluster. */
   name: string;
-  /** Names of its services in the cluster, by each name that a user may give: that one, the key, and `container_name`. */
+  /**
+   * Maps each name that a user may give for a service (cluster name, Compose key or `container_name`) to the
+   * service's name in the cluster.
+   */
   services: ReadonlyMap<string, string>;
-  /** Keys of its services in the files, by their names in the cluster. */
+  /** Maps each service's name in the cluster to its key in the Compose files. */
   keys?: ReadonlyMap<string, string>;
-  /** Names in the cluster of those whose profiles are active; absent without files. */
+  /** Cluster names of the services whose profiles are active. Absent if there are no Compose files. */
   activeServices?: readonly string[];
-  /** As in {@linkcode ComposeApplication}. */
+  /** How to treat orphaned services, as set by COMPOSE_REMOVE_ORPHANS or COMPOSE_IGNORE_ORPHANS. */
   orphans?: ComposeApplication["orphans"];
-  /** Real path of its folder; absent without files. */
+  /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
   folder?: string;
-  /** The same, if its files have chosen the application's name. */
+  /** Path of the project directory. Set only if the Compose files chose the application's name. */
   namingFolder?: string;
 }

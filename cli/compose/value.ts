@@ -5,7 +5,7 @@ import { printable } from "../output/mod.ts";
 export interface Source {
   /** Path as the user gave it, for messages. */
   file: string;
-  /** Absolute path of the folder against which relative paths in the file are resolved. */
+  /** Absolute path of the directory against which relative paths in the file are resolved. */
   folder: string;
 }
 

@@ -38,8 +38,9 @@ import {
 const ROUTE_KEYS = ["domain", "path", "exact", "strip", "basic_auth", "allow", "redirect", "permanent"];
 
 /**
- * Reads `x-hypercore.routes`, after `domains`. A route without a domain is for the service's domains or, if it has none, for its URL; their
- * other paths stay open. Throws if a route is invalid, or would leave a protected service open under another name.
+ * Reads `x-hypercore.routes`. Call this after `domains` has been read. A route without a domain applies to
+ * the service's domains or, if there are none, to the service's default URL. Paths that no route matches stay
+ * open. Throws if a route is invalid, or would leave a protected service open under another host name.
  */
 export function readRoutes(value: Value, draft: ServiceDraft): void {
   const { template } = draft;
@@ -66,7 +67,10 @@ export function readRoutes(value: Value, draft: ServiceDraft): void {
   useRoutes(template, { rules: [...rules, ...rest], port: template.ports[URL_PORTS[0]] });
 }
 
-/** Throws if routes without a domain, which are for the names in `own`, leave open what the service protects under another name. */
+/**
+ * Throws if a route without a domain exposes a path that the service protects under another host name. `own`
+ * lists the host names to which routes without a domain apply.
+ */
 function checkNames(
   value: Value,
   { given, own }: { given: readonly PathRule[]; own: readonly string[] },
@@ -128,7 +132,10 @@ function ruleOf(item: Value): PathRule {
   }
 }
 
-/** Returns the items of a protection. Throws if it is empty, as after a variable that is not set. */
+/**
+ * Returns the entries of a route's access restriction, such as `basic_auth` or `allow`. Throws if the key is
+ * present but empty, as happens with an unset variable.
+ */
 function protectionOf(item: Value, key: string): string[] {
   const value = entriesOf(item).get(key);
   if (value === undefined) return [];
@@ -139,7 +146,10 @@ function protectionOf(item: Value, key: string): string[] {
   return texts;
 }
 
-/** Makes rules the only way to a service through the HTTP proxy. Its other host ports are then forwarded unchanged, as by Docker. */
+/**
+ * Makes the HTTP proxy reach the service only through the given routing rules. The service's other host ports
+ * are then forwarded unchanged, as in Docker.
+ */
 export function useRoutes(
   template: VmSpawnRequest,
   { rules, port }: { rules: readonly PathRule[]; port: number },
@@ -169,9 +179,9 @@ function messageOf({ cors, ...rule }: PathRule): HttpRoute {
 }
 
 /**
- * Completes the routes of an application. A service that shares a domain with routes gets routes too, so that a node that knows none does
- * not send it the requests of the others. Throws if two services claim the same path, one has the ports that routes need, or a
- * redirect never ends.
+ * Completes the routes of an application. A service that shares a domain with another service's routes gets
+ * routes too, so that a node without support for routes does not send it the other service's requests. Throws
+ * if two services claim the same path, if a service reserves port 80 or 443, or if a redirect loops.
  */
 export function completeRoutes(services: readonly ReadService[], notes: Notes): void {
   const routed = services.filter(({ service }) => service.template!.routing);
@@ -214,7 +224,7 @@ function rulesOf({ service }: ReadService): PathRule[] {
   return service.template!.routing?.routes.map(parseRoute) ?? [];
 }
 
-/** Throws if a redirect leads to a path that its own route takes, so that clients would be redirected for ever. */
+/** Throws if a redirect points to a path that the same route matches, which would cause a redirect loop. */
 function checkRedirects(services: readonly ReadService[]): void {
   const rules = services.flatMap((read) => rulesOf(read).map((rule) => ({ ...rule, read })))
     .sort(compareRules);

@@ -15,9 +15,9 @@ export const EXTENSION_KEYS: KeyReaders = {
     draft.template.domains = itemsOf(value).map((item) => parsedBy(item, parseDomainName));
     servePortAtDomains(value, draft);
   },
-  routes() {}, // see readExtension
+  routes() {}, // read last, by `readExtension`
   backup(value, { template }) {
-    // Converts a mapping to the syntax of the flag --backup. Both have the same keys.
+    // Convert a mapping to the syntax of the `--backup` flag, which has the same keys.
     const text = value.kind === "scalar"
       ? textOf(value)
       : [...entriesOf(value)].map(([key, entry]) => `${key.replaceAll("_", "-")}=${textOf(entry)}`).join(",");
@@ -59,7 +59,7 @@ export function readExtension(value: Value, draft: ServiceDraft): void {
   if (routes !== undefined) readRoutes(routes, draft);
 }
 
-/** Returns the reader of an option of the service's virtual machine. */
+/** Returns the reader for an `x-hypercore` key that configures the service's microVM. */
 function vmOption(key: string): KeyReaders[string] {
   return (value, { template: { runtime } }) => {
     if (runtime?.name !== VM_RUNTIME) {

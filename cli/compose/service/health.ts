@@ -60,8 +60,8 @@ function retriesOf(value: Value, { notes }: ServiceDraft["project"]): number {
 }
 
 /**
- * Parses a duration of a health check. Returns milliseconds. Zero selects the default. Other durations beyond the bounds become the
- * nearest one, with a note for the user.
+ * Parses a health check duration into milliseconds. Zero selects the default. Other values are clamped to the
+ * allowed range, with a note for the user.
  */
 function timeOf(value: Value, { notes }: ServiceDraft["project"]): number {
   const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: 366 * 86_400_000 }));

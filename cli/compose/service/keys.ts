@@ -117,7 +117,7 @@ export const PROCESS_KEYS: KeyReaders = {
     }
   },
   restart(value, { section, template }) {
-    // Tools that rewrite YAML turn "no" into false. Docker takes 0 attempts as unlimited.
+    // Tools that rewrite YAML turn "no" into false. Docker treats 0 attempts as unlimited.
     const policy = parsedBy(value, (text) => parseRestart(text === "false" ? "no" : text.replace(/:0$/, "")));
     // As in Docker Compose, deploy.restart_policy takes precedence.
     if (entryOf(entryOf(section, "deploy"), "restart_policy") === undefined) template.restart = policy;
@@ -325,7 +325,10 @@ export const DEPLOY_KEYS: KeyReaders = {
   },
 };
 
-/** Ignored limits, each with a note for the user. They only tune, but others may feel that they are missing. */
+/**
+ * CPU limits that are ignored, each with a note for the user. The service works without them, but may take
+ * CPU time from other services.
+ */
 const MISSED: Readonly<Record<string, string>> = {
   cpu_count: "it has no effect; use cpus to limit CPU time",
   cpu_percent: "it has no effect; use cpus to limit CPU time",
@@ -450,7 +453,7 @@ function readFile(
     throw invalid(format, "the format must be raw, or omitted");
   }
   const file = variables.localPath(textOf(path), item);
-  if (file !== "/dev/stdin") reaches.source(file); // whoever can create it decides as much
+  if (file !== "/dev/stdin") reaches.source(file); // recorded even if missing, because creating the file changes the deployment
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;
   try {
@@ -470,7 +473,7 @@ function readFile(
 /** Reads `labels`. Omits invalid labels, with a note for the user. */
 function readLabels(value: Value, { project, template }: ServiceDraft): void {
   for (const [name, entry] of entriesOf(value)) {
-    if (hasCredentials(name)) continue; // every client can read the labels of a workload
+    if (hasCredentials(name)) continue; // omit labels with credentials, because every client can read a workload's labels
     const label = { [name]: isNull(entry) ? "" : textOf(entry) };
     try {
       parseLabels({ ...template.labels, ...label });
@@ -549,7 +552,8 @@ function readReplicas(value: Value, { service }: ServiceDraft): void {
 }
 
 /**
- * Converts a placement constraint of Docker Swarm to this cluster's syntax. Returns undefined for one that does not tell nodes apart.
+ * Converts a Docker Swarm placement constraint to Hypercore's syntax. Returns undefined for a constraint that
+ * makes no difference between nodes, such as `node.role`.
  */
 function constraintOf(value: Value): string | undefined {
   const [, key, operator, expected] = /^([\w.-]+)\s*(==|!=)\s*(.*)$/.exec(textOf(value).trim()) ?? [];

@@ -5,7 +5,10 @@ import type { ServiceDraft } from "./service_draft.ts";
 
 const LIMITS = ["max-size", "max-file"];
 
-/** Reads `logging`. A size beyond the bounds of the nodes becomes the nearest one within them, with a note. */
+/**
+ * Reads a service's `logging` section. Clamps the log size to the range that nodes allow, with a note for the
+ * user.
+ */
 export function readLogging(value: Value, { project: { notes }, template }: ServiceDraft): void {
   const driver = entryOf(value, "driver");
   const options = entriesOf(entryOf(value, "options"));

@@ -38,10 +38,10 @@ export const SERVICE_KEYS: KeyReaders = {
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,
-  volumes_from() {}, // see inheritVolumes
+  volumes_from() {}, // read later, by `inheritVolumes`
   tmpfs: readTmpfs,
   depends_on: readDependencies,
-  build() {}, // see readApplication
+  build() {}, // read later, by `readApplication`
   profiles() {},
 };
 
@@ -101,7 +101,8 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
  * field.
  */
 function checkTemplate({ section, template }: ServiceDraft): void {
-  // These may yet become copies; the agent refuses those that do not.
+  // Skip read-only bind mounts that may still be replaced with copies of the files. The agent rejects any
+  // that remain.
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
   );

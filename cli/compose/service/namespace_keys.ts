@@ -11,7 +11,10 @@ import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 /** Devices that are open to all users of a node by default, so that a service can use them from its user namespace. */
 const OPEN_DEVICES = /^\/dev\/(net\/tun|fuse|null|zero|full|u?random)(:|$)/;
 
-/** Capabilities that many files ask for just in case, as for WireGuard and Pi-hole, with what the node can do instead. */
+/**
+ * Capabilities that many Compose files request as a precaution, such as those of WireGuard and Pi-hole. Each
+ * maps to a hint on how the node does the job instead.
+ */
 const LEFT_TO_NODE: ReadonlyMap<string, string> = new Map([
   ["SYS_MODULE", "load missing kernel modules on the nodes"],
   ["SYS_TIME", "the nodes set their own clocks"],
@@ -33,7 +36,10 @@ export const NAMESPACE_KEYS: KeyReaders = {
   cgroup: namespaceReader("cgroup", ["private"]),
 };
 
-/** Leaves out, with a note each, what has no effect in the namespaces that a service has. */
+/**
+ * Drops the settings that have no effect in a service's namespaces, such as `ports` with host networking.
+ * Adds a note for each.
+ */
 export function completeNamespaces(draft: ServiceDraft): void {
   const { section, project: { notes }, template } = draft;
   const drop = (key: string, { fields, reason }: { fields: Partial<typeof template>; reason: string }) => {
@@ -77,7 +83,10 @@ export function completeNamespaces(draft: ServiceDraft): void {
   if (!hasHostUsers(template)) settleUsers(draft);
 }
 
-/** Leaves out the capabilities of {@linkcode LEFT_TO_NODE} if only they would give a service control of its node. */
+/**
+ * Drops the capabilities in {@linkcode LEFT_TO_NODE} if they are the only reason why the service would get
+ * control of its node.
+ */
 function leaveToNode({ section, project: { notes }, template }: ServiceDraft): void {
   const nameOf = (text: string) => text.toUpperCase().replace(/^CAP_/, "");
   const capAdd = template.capAdd.filter((each) => !LEFT_TO_NODE.has(nameOf(each)));
@@ -106,7 +115,10 @@ function needsNodeUsers({ devices }: ServiceDraft["template"]): boolean {
   return devices.some((device) => device.startsWith("/") && !OPEN_DEVICES.test(device));
 }
 
-/** Gives a service the node's users if its devices need them. Otherwise leaves out the capabilities that do. */
+/**
+ * Runs a service without a user namespace if its devices require that. Otherwise drops the capabilities that
+ * have no effect inside a user namespace.
+ */
 function settleUsers({ section, project: { notes }, template }: ServiceDraft): void {
   if (needsNodeUsers(template)) {
     template.userns = "host";
@@ -124,8 +136,9 @@ function settleUsers({ section, project: { notes }, template }: ServiceDraft): v
 }
 
 /**
- * Ties the services that join a network to its owner: they wait for it, have its users, and all have the constraints of all.
- * Call it before `linkServices`, which replaces the keys in their dependencies.
+ * Links each service with `network_mode: service:NAME` to the service that owns the network. The joining
+ * service depends on the owner and inherits its `userns_mode: host`, and all of them share their placement
+ * constraints. Call this before `linkServices`, which replaces the Compose keys in dependencies.
  */
 export function linkNetworks(services: readonly ReadService[]): void {
   for (const { key, service: owner } of services) {
@@ -151,7 +164,10 @@ function isNetworkName(mode: string): boolean {
   return /^[\w.-]+$/.test(mode) && !["bridge", "default", "host", "none", INTERNET_ONLY].includes(mode);
 }
 
-/** Returns a network mode in which a service is named by its key. Follows services that have the network of another, or the node's. */
+/**
+ * Normalizes a `network_mode`, so that it refers to a service by its Compose key. If that service itself uses
+ * another service's network or the host network, follows the reference.
+ */
 function networkModeOf(
   value: Value,
   { project, trail }: { project: Project; trail: readonly Value[] },
@@ -184,7 +200,10 @@ function networkModeOf(
   return hasOwnNetwork({ networkMode: mode }) ? `service:${key}` : mode;
 }
 
-/** Returns the reader of a key whose value is `host`, or one of `own` for a namespace of the service's own. */
+/**
+ * Returns the reader for a namespace key such as `pid`. The value `host` shares the node's namespace, and the
+ * values in `own` select a private one.
+ */
 function namespaceReader(name: string, own: readonly string[]): KeyReaders[string] {
   return (value, { template }) => {
     const text = textOf(value);

@@ -70,7 +70,8 @@ export const NETWORK_KEYS: KeyReaders = {
   dns_search(value, { template }) {
     template.dnsSearch = textsOf(value).filter((domain) => domain !== "");
   },
-  // As in Docker, the container is reached by its own name in a common network anyway.
+  // Only checks for aliases, which are unsupported. As in Docker, a container on a shared network is
+  // reachable by its own name anyway.
   external_links(value) {
     for (const item of itemsOf(value)) {
       const [name, alias = name] = textOf(item).split(":");
@@ -120,7 +121,10 @@ function isInternal(key: string, { model }: Project): boolean {
   return value !== undefined && booleanOf(value);
 }
 
-/** Notes a fixed address. In an external network, which may be a macvlan, others than the project rely on it. */
+/**
+ * Adds a note that a fixed IP address is ignored. Throws if the network is external: it may be a macvlan,
+ * where clients outside the project rely on the address.
+ */
 function readFixedAddress(
   value: Value,
   { key, project, service }: Pick<ServiceDraft, "project" | "service"> & { key: string },
@@ -152,7 +156,10 @@ export function networkDriverProblem(driver: string): string | undefined {
   } is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`;
 }
 
-/** Returns why an entry of a network's `driver_opts` is rejected, and what to do. Those are the options with which Docker restricts who can reach the services. */
+/**
+ * Returns the reason and remedy if an entry of a network's `driver_opts` is rejected, or else undefined.
+ * Rejects the options with which Docker restricts who can reach the services.
+ */
 export function networkOptionProblem(name: string, value: string): string | undefined {
   if (name === "com.docker.network.bridge.host_binding_ipv4" && value !== "0.0.0.0") {
     return "it is not supported; write the address in each entry of ports instead";

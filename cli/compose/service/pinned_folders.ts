@@ -5,7 +5,10 @@ import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
 import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 
-/** Reads `x-hypercore.shared_folders`: folders of the nodes that several replicas may write at once, on any node. */
+/**
+ * Reads `x-hypercore.shared_folders`: host directories that several replicas may write to at once, on any
+ * node.
+ */
 export function readSharedFolders(value: Value, { template }: ServiceDraft): void {
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
@@ -17,7 +20,10 @@ export function readSharedFolders(value: Value, { template }: ServiceDraft): voi
   }
 }
 
-/** Reads `x-hypercore.excluded_folders`: folders that stay on their node, for all services, despite copies and backups. */
+/**
+ * Reads `x-hypercore.excluded_folders`: host directories that remain plain bind mounts for all services, even
+ * if mirroring or backups are enabled.
+ */
 export function readExcludedFolders(value: Value, { template, service }: ServiceDraft): void {
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
@@ -31,7 +37,10 @@ export function readExcludedFolders(value: Value, { template, service }: Service
   }
 }
 
-/** Applies the keys of `deploy` whose effect depends on the service's pinned folders. */
+/**
+ * Applies the keys of `deploy` whose effect depends on the service's pinned directories, the bind mounts that
+ * tie it to one node.
+ */
 export function completeFolders({ section, project, template }: ServiceDraft): void {
   const deploy = entryOf(section, "deploy");
   const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
@@ -53,7 +62,10 @@ export function completeFolders({ section, project, template }: ServiceDraft): v
   }
 }
 
-/** Pins the read-only mounts of folders to which a service writes, so that their services run on its node and see the files. */
+/**
+ * Pins read-only bind mounts of directories that a service writes to, so that the readers run on the writer's
+ * node and see the files.
+ */
 export function pinReaders(services: readonly Service[]): void {
   const written = services.flatMap(({ template }) => template!.onePerNode ? [] : writtenFolders(template!));
   for (const mount of services.flatMap(({ template }) => template!.mounts)) {

@@ -63,13 +63,14 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     if (!["tcp", "udp"].includes(entry.protocol)) throw invalid(item, "the protocol must be tcp or udp");
     if (entry.address === "*" || isAnyAddress(entry.address)) entry.address = "";
     else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
-    // With 0, Docker chooses a host port, as without one.
+    // Host port 0 is the same as no host port: Docker would choose one.
     if (entry.published !== "" && entry.published !== "0") publish(item, entry, draft);
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
       notes.action(item, NOT_OPENED);
     } else served.push([item, entry]);
   }
-  // Last, because the service's URL only gets the ports 80 and 443 if no other entry publishes them.
+  // Handle entries without a host port last, because the service's URL gets ports 80 and 443 only if no other
+  // entry publishes them.
   for (const [item, entry] of served) serveAtUrl(item, entry, draft);
 }
 
@@ -122,7 +123,10 @@ function serveAsHttp(
   }
 }
 
-/** Returns the ports that belong to a service alone: the published ones, and its own ports of the HTTP proxy. */
+/**
+ * Returns the host ports that a service reserves exclusively: published ports, and dedicated ports of the
+ * HTTP proxy.
+ */
 function ownedPorts({ publish, ownPorts, ports }: VmSpawnRequest): PublishedPort[] {
   return [
     ...publish,
@@ -134,12 +138,12 @@ function owns(template: VmSpawnRequest, ports: HostPorts): boolean {
   return ownedPorts(template).some((each) => overlap(hostPortsOf(each), ports));
 }
 
-/** Reports whether a service has port 80 or 443 for itself, so that no domains can be served. */
+/** Whether a service reserves port 80 or 443 exclusively, which prevents the proxy from serving domains. */
 export function ownsUrlPort(template: VmSpawnRequest): boolean {
   return ownedPorts(template).map(hostPortsOf).some(hasWebPort);
 }
 
-/** Returns those of the ports 80 and 443 that a service does not use yet. */
+/** Returns whichever of ports 80 and 443 the service does not use yet. */
 function freeUrlPorts(template: VmSpawnRequest): number[] {
   return URL_PORTS.filter((port) => !(port in template.ports) && !owns(template, tcpPort(port)));
 }
@@ -152,7 +156,9 @@ function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: S
   else project.notes.action(item, NOT_OPENED);
 }
 
-/** Withdraws the note that a port is served at the URL of a service, which has none after all. */
+/**
+ * Removes the note that a port is served at the service's URL, for a service that turns out to have no URL.
+ */
 export function withdrawUrlNote(section: Value, notes: Notes): void {
   for (const item of itemsOf(entryOf(section, "ports"))) notes.withdraw(item, SERVED_AT_URL);
 }
@@ -194,7 +200,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
   }
 }
 
-/** Notes what a service's ports rule out. */
+/** Adds notes about features that a service's port settings prevent, such as domains or sticky sessions. */
 function notePorts(read: ReadService, notes: Notes): void {
   const template = read.service.template!;
   if (ownsUrlPort(template)) {
@@ -213,8 +219,9 @@ function portsOf({ section }: ReadService): Value {
 }
 
 /**
- * Routes the service's domains to its first container port. For this purpose, forwards host ports 80 and 443 to it, unless the
- * service already uses them. Port 80 goes through the HTTP proxy even if it is published, because certificates need that.
+ * Routes the service's domains to its first container port, by forwarding host ports 80 and 443 unless the
+ * service already uses them. Port 80 goes through the HTTP proxy even if it is published, because issuing
+ * certificates requires that.
  */
 export function servePortAtDomains(value: Value, { template }: ServiceDraft): void {
   const plain = template.publish.findIndex((each) => each.hostPort === URL_PORTS[0] && fitsHttpProxy(each));

@@ -4,7 +4,7 @@ import type { KeyReaders } from "./service_draft.ts";
 
 const UNITS_SECONDS: Readonly<Record<string, number>> = { s: 1, m: 60, h: 3_600, d: 86_400, w: 604_800 };
 
-/** Readers for the keys that say when a deployment asks the registry. */
+/** Readers for the Compose keys that control when a deployment pulls an image from the registry. */
 export const PULL_KEYS: KeyReaders = {
   pull_policy(value, { service, section }) {
     const text = textOf(value);
@@ -37,7 +37,7 @@ function refreshSeconds(policy: Value, after: Value | undefined): number {
   );
 }
 
-/** Parses an interval such as `1w2d` to seconds, of which at most 32 bits are sent. */
+/** Parses an interval such as `1w2d` into seconds. The result is capped to fit the API's 32-bit field. */
 function parseInterval(text: string, value: Value): number {
   if (!/^([0-9]+[wdhms])+$/.test(text)) {
     throw invalid(value, `"${printable(text)}" is not a time such as 12h or 1w2d`);

@@ -2,8 +2,9 @@
 const PART = /\\[^]|'[^']*'|"(?:[^"\\]|\\[^])*"|`[^`]*`|\$\([^)]*\)|[^]/g;
 
 /**
- * Splits a command into words as Docker Compose does: at spaces, unless they are quoted or escaped with a backslash. Expands nothing.
- * The command ends at the first `operator` of a shell, if it has one. Throws an Error if a quote is not closed.
+ * Splits a command into words as Docker Compose does: at spaces, unless they are quoted or escaped with a
+ * backslash. Expands nothing. The command is cut off at the first shell operator, which is returned as
+ * `operator`. Throws an Error if a quote is not closed.
  */
 export function shellWords(text: string): { words: string[]; operator?: string } {
   const words: string[] = [];
@@ -31,7 +32,10 @@ function contentOf(part: string): string {
   return part.startsWith("\\") ? unescaped(part) : part;
 }
 
-/** Unlike a shell, Compose removes each backslash also between double quotes, and knows `\n` and `\t`. */
+/**
+ * Removes backslash escapes. Unlike a shell, Compose removes every backslash even between double quotes, and
+ * interprets `\n` and `\t`.
+ */
 function unescaped(text: string): string {
   return text.replace(/\\([^])/g, (_, next) => next === "n" ? "\n" : next === "t" ? "\t" : next);
 }

@@ -24,15 +24,18 @@ export interface VolumeEntry {
   /** Item of the Compose file that defines the mount. */
   item: Value;
   type: string;
-  /** Name of the volume, or path of the mounted file or folder. Absent for an anonymous volume. */
+  /** Name of the volume, or path of the mounted file or directory. Absent for an anonymous volume. */
   source?: string;
   target: string;
   isReadOnly: boolean;
   /** Options that would have an effect in Docker or Podman on Linux, but have none here. */
   ignored: readonly string[];
-  /** Value of `bind.recursive`, which is ignored too. It says what becomes of the file systems that are mounted below the source. */
+  /**
+   * Value of `bind.recursive`, which Hypercore ignores. In Docker, it controls the file systems that are
+   * mounted below the source.
+   */
   recursive?: string;
-  /** Options for each type. Those of the other types are ignored. */
+  /** Options per mount type. Only the options that match `type` are used. */
   volume: Pick<MountFields, "subpath" | "noCopy">;
   bind: Pick<MountFields, "createSource" | "propagation">;
   tmpfs: Partial<Pick<MountFields, "sizeBytes" | "tmpfsOptions">>;
@@ -107,7 +110,7 @@ function subpathOf(value: Value): string {
   return posix.resolve("/", path).slice(1);
 }
 
-/** Returns permissions. As in Compose, a number without a leading zero is decimal. */
+/** Parses a file mode. As in Compose, a number without a leading zero is decimal. */
 function modeOf(value: Value): number {
   const mode = Number(textOf(value).replace(/^0(?=\d)/, "0o"));
   if (Number.isInteger(mode) && mode >= 0 && mode <= 0o7777) return mode;

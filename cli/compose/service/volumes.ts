@@ -25,17 +25,17 @@ import type { Project, ServiceDraft } from "./service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 import { serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
 
-/** Sockets of container engines. Through one, a service would control its node. */
+/** Matches the sockets of container engines. Mounting one would give a service control of its node. */
 const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
 const INSTEAD_OF_SOCKET = "remove the mount or the service: labels of Traefik and Caddy become routes, " +
   "`deploy --pull` updates images, `dashboard`, `logs` and `stats` show the containers, " +
   "and a CI runner can use a Docker engine in a service with `runtime: vm` and `privileged: true`";
-/** Paths in /dev that are no devices. */
+/** Matches the paths in /dev that are not devices. */
 const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
 
 /** Adds the mounts that a service defines in `volumes`. */
 export function readVolumes(value: Value, draft: ServiceDraft): void {
-  // As in Compose, the last entry for a target counts.
+  // As in Compose, the last entry for a mount target wins.
   const entries = new Map(itemsOf(value).map(volumeEntry).map((entry) => [entry.target, entry]));
   for (const entry of entries.values()) mountEntry(entry, { draft, owner: draft.service.name });
 }
@@ -68,7 +68,10 @@ export function mountEntry(
   }
 }
 
-/** Returns what the file systems below a bind mount are here, but would not be with its `bind.recursive`; undefined if nothing. */
+/**
+ * Describes how ignoring `bind.recursive` would expose the file systems mounted below a bind mount's source.
+ * Returns undefined if there is no risk.
+ */
 function riskOfSubmounts({ type, recursive, isReadOnly }: VolumeEntry): string | undefined {
   if (type !== "bind") return undefined;
   if (recursive === "disabled") return "visible, and may be writable";
@@ -125,7 +128,10 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
   return externalName(definition, key) ?? (given && textOf(given) || `${name}_${key}`);
 }
 
-/** Returns why a volume with `driver_opts` of this `type` is refused, and what to do. */
+/**
+ * Returns the error message for a volume with unsupported `driver_opts` of the given `type`, including a
+ * remedy.
+ */
 export function insteadOfMounting(type = ""): string {
   return /^(nfs|cifs|smb)/.test(type)
     ? "nodes do not mount network file systems; mount the share on each node, such as at /mnt/share, give the service that path " +
@@ -134,8 +140,8 @@ export function insteadOfMounting(type = ""): string {
 }
 
 /**
- * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so services that share the volume get one on
- * the disk.
+ * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so a volume that is
+ * mounted several times is stored on disk instead.
  */
 function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDraft; options: Value }): void {
   const { sections, notes, name } = draft.project;
@@ -154,8 +160,8 @@ function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDra
 }
 
 /**
- * Returns the host folder of a volume that is defined as a bind mount: `driver_opts: {type: none, o: bind, device: /path}`. Returns
- * undefined for other volumes.
+ * Returns the host directory of a volume that is defined as a bind mount: `driver_opts: {type: none, o: bind,
+ * device: /path}`. Returns undefined for other volumes.
  */
 function boundFolder(definition: Value | undefined): string | undefined {
   const options = entryOf(definition, "driver_opts");
@@ -170,7 +176,10 @@ function boundFolder(definition: Value | undefined): string | undefined {
 /** Time zone files of this machine. Their content is sent with the application, so that services use the same time zone. */
 export const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
 
-/** Adds a bind mount, and notes whether its path is the project's. cli/commands/apps/mounts/ decides what becomes of it. */
+/**
+ * Adds a bind mount, and records whether the path belongs to the project. cli/commands/apps/mounts/ later
+ * decides whether it stays a bind mount, or becomes a volume or a copy.
+ */
 function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   const { item } = entry;
   const source = entry.source ?? requiredEntry(item, "source").path;
@@ -189,7 +198,8 @@ function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   if (TIME_ZONE_FILES.includes(path)) return sendTimeZone(path, { entry, draft });
   if (isBeside(source, { item, path })) {
     const { localMounts, model } = draft.project;
-    // Not relative to its own file, because included files in different folders can have paths of the same name.
+    // The label is relative to the project directory rather than to the defining file, because included files
+    // in different directories can use the same relative path.
     const label = (relative(model.source.folder, path) || ".").replace(/^(?!\.\.?(\/|$))/, "./");
     localMounts.push({
       service: draft.service.name,
@@ -233,17 +243,21 @@ export function isFileName(source: string, target: string): boolean {
   return [source, target].every((path) => /\.(?!d$)[a-z0-9]{1,5}$/i.test(path));
 }
 
-/** Reports whether a path in `volumes` is meant as one of `devices`. A privileged service has them all, and also sees new ones. */
+/**
+ * Whether a path in `volumes` should be treated as an entry of `devices`. Never true for a privileged
+ * service, which already has all devices, including newly added ones.
+ */
 function isDevice(path: string, { section }: ServiceDraft): boolean {
   const privileged = entryOf(section, "privileged");
   return path.startsWith("/dev/") && !NO_DEVICE.test(path) && !isPublicPath(path) &&
     !(privileged && booleanOf(privileged));
 }
 
-/** Bind-mounts a folder, file or socket of the service's node. */
+/** Bind-mounts a directory, file or socket from the node that runs the service. */
 function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
   const { source, bind } = entry;
-  // A folder in the place of a socket would keep its server from starting.
+  // Never create a missing socket path: a directory in its place would keep the socket's server from
+  // starting.
   const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
   addMount(draft, entry, { type: "bind", source, ...bind, createSource });
 }

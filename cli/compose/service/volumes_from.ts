@@ -4,12 +4,16 @@ import type { ServiceDraft } from "./service_draft.ts";
 import { type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 import { mountEntry } from "./volumes.ts";
 
-/** Mounts by their target. `owner` is the name of the service that lists one. */
+/**
+ * Mounts inherited through `volumes_from`, by target path. `owner` is the name of the service that defines
+ * the mount.
+ */
 type Inherited = Map<string, { entry: VolumeEntry; owner: string }>;
 
 /**
- * Adds the mounts of the services in `volumes_from`, except tmpfs and where the service has its own. `nameOf` converts the key of a
- * service to its name. Call it after all other keys are read.
+ * Adds the mounts of the services listed in `volumes_from`. Skips tmpfs mounts, and targets that the service
+ * already mounts. `nameOf` converts a service's Compose key to its name. Call this after all other keys are
+ * read.
  */
 export function inheritVolumes(
   draft: ServiceDraft,
@@ -19,7 +23,8 @@ export function inheritVolumes(
   const value = entryOf(section, "volumes_from");
   if (value === undefined) return;
   const sections = entriesOf(entryOf(project.model, "services"));
-  // A service is entered here before it is read, which ends a cycle. `linkServices` reports that.
+  // Inherited mounts by service key. A service is added before it is read, which stops the recursion in a
+  // cycle. `linkServices` reports the cycle later.
   const known = new Map<string, Inherited>();
   const mountsOf = (key: string, item: Value): Inherited => {
     const other = sections.get(key);
