@@ -1,7 +1,8 @@
 /**
- * The cluster: who is a member, how members call each other, and what all of them store and know.
- * {@linkcode openMember} opens members/, records/, peer/ and subnets/. Once the upper wings have read their records,
- * {@linkcode openGossip} adds state/, which learns the workloads of all nodes and notices failures, and secrets/.
+ * The cluster subsystem: membership, calls between members, and the data that all members share. {@linkcode
+ * openMember} opens members/, records/, peer/ and subnets/. Once the higher subsystems have read their
+ * records, {@linkcode openGossip} adds secrets/ and state/, which tracks the workloads of all nodes and
+ * detects failures.
  */
 
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -42,17 +43,20 @@ export interface MemberOptions {
   proxy: HopEnd;
   ownSubnet: OwnSubnet;
   workloadSecrets: WorkloadSecrets;
-  /** Called before a record is written to a full disk. */
+  /** Frees disk space. Called before a record is written to a full disk. */
   makeRoom: () => Promise<void>;
-  /** Ends the processes of all workloads, because the cluster has revoked this node, or refuses it as a clone. */
+  /**
+   * Stops the processes of all workloads. Called when the cluster has revoked this node or rejects it as a
+   * clone.
+   */
   endWorkloads: () => Promise<void>;
-  /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
+  /** Restarts the workloads and the agent. Called when the node has been assigned a new subnet. */
   restart: () => void;
-  /** Ends the agent at once. */
+  /** Exits the agent immediately. */
   crash: () => void;
 }
 
-/** What a node needs before it can gossip. */
+/** The parts of the cluster subsystem that a node opens before it starts to gossip. */
 export interface Member {
   /** Directory of the cluster's persistent state. */
   dir: string;
@@ -67,18 +71,19 @@ export interface Member {
 }
 
 /**
- * Makes this node a member of its cluster: loads its certificate and records, catches up with the keys and members that it has missed,
- * and opens the ports for other nodes. Throws an Error if one of these steps fails.
+ * Makes this node a member of its cluster: loads the node's certificate and records, fetches missed changes
+ * of keys and members, and opens the ports for other nodes. Throws an Error if one of these steps fails.
  */
 export async function openMember(node: NodeContext, options: MemberOptions): Promise<Member> {
   const { config: { dataDir, nodeName, cluster: config }, nodeId, stack, registry, log } = node;
   const { keys, signatures, proxy, makeRoom, endWorkloads } = options;
   const { secrets, ring } = keys;
   const dir = `${dataDir}/${CLUSTER_DIR}`;
-  // The records are read before the members are known.
+  // Assigned later, because the records must be loaded before `Members` can be opened.
   let known: Members | undefined = undefined;
   const clusterKeys = () => known?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
-  // A node that has run without the cluster's secrets, as with --insecure, has sealed records with a gossip key or with no key.
+  // Keys for decrypting old sealed records. A node that ran without the cluster's secrets, for example with
+  // --insecure, encrypted them with a gossip key or with no key.
   let formerKeys = secrets !== undefined ? [...ring.keys, NO_SECRET] : [];
   const requireSigned = (id: string) => config.requireSigned || known?.enrolled.mustSign(id) === true;
   const certificate = await loadPeerCertificate(dataDir, { nowMs: Date.now() });
@@ -120,7 +125,8 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
     });
   }
   const { enrolled } = members;
-  // Read at a scrape, when the port is open.
+  // The callbacks can refer to `network`, because they only run when the metrics are scraped, after the port
+  // has been opened.
   const metrics = new PeerMetrics(registry, {
     incoming: () => network.incoming,
     outgoing: () => network.outgoing,
@@ -170,10 +176,10 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   return { dir, signer: signatures.signer, pins, durable, records, members, network, hop, subnets };
 }
 
-/** What gossip needs to know from the wings above it. */
+/** What {@linkcode openGossip} needs from the higher subsystems. */
 export interface GossipOptions {
   member: Member;
-  /** `automatic` is this node's address unless one is configured. */
+  /** `automatic` is the detected IP address of this node, which is used unless an address is configured. */
   addresses: { readonly automatic: string | undefined };
   /** This node's workloads. */
   manager: {
@@ -185,18 +191,21 @@ export interface GossipOptions {
   desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps"> & {
     secretUsers(core: ClusterCore): Map<string, string[]>;
   };
-  /** The records of volumes. */
+  /** Access to the stored records of volumes. */
   stored: Pick<ClusterOptions, "voterId">;
 }
 
-/** The cluster as the upper wings use it. */
+/** The cluster subsystem's interface to the higher subsystems. */
 export interface ClusterWing extends Member, Cluster {
   requestRecords: RequestRecords;
   locks: Locks;
   registryLogins: RegistryLogins;
 }
 
-/** Starts gossip, which joins other nodes only after `membership.keepJoining`. Throws an Error if the start fails. */
+/**
+ * Starts gossip. The node joins other nodes only after `membership.keepJoining` is called. Throws an Error if
+ * the start fails.
+ */
 export async function openGossip(node: NodeContext, options: GossipOptions): Promise<ClusterWing> {
   const { config, config: { nodeName }, nodeId, version, stack, registry, log } = node;
   const { member, addresses, manager, images, desired, stored } = options;

@@ -1,18 +1,21 @@
 import { existsSync } from "node:fs";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 
-/** File in the data directory of a node that `node remove` has retired. */
+/** Name of the marker file that `node remove` leaves in the data directory of the removed node. */
 const REMOVED_FILE = "removed";
 
-/** Thrown at the start of a node that was removed or revoked. Another start would fail too. */
+/** Thrown at startup if this node was removed or revoked. Restarting the agent would fail again. */
 export class FormerMemberError extends Error {}
 
-/** Marks a data directory as that of a removed node. The members that could tell it so may be gone by its next start. */
+/**
+ * Marks a data directory as belonging to a removed node. The mark is needed because the members that could
+ * report the removal may be gone when the node starts again.
+ */
 export async function markAsRemoved(dataDir: string): Promise<void> {
   await writeAtomically(`${dataDir}/${REMOVED_FILE}`, `${describe(dataDir)}\n`);
 }
 
-/** Throws a {@linkcode FormerMemberError} if a data directory is that of a removed node. */
+/** Throws a {@linkcode FormerMemberError} if the data directory belongs to a removed node. */
 export function refuseRemoved(dataDir: string): void {
   if (existsSync(`${dataDir}/${REMOVED_FILE}`)) {
     throw new FormerMemberError(`Cannot start: ${describe(dataDir)}`);

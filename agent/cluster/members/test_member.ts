@@ -17,7 +17,10 @@ import { toWire } from "../records/wire.ts";
 import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { EnrolServer, type EnrolServerOptions } from "./enrol_server.ts";
 
-/** A node that has only an identity and records. It takes every node that it has not revoked for a member. */
+/**
+ * A minimal member for tests, with only an identity and records. It treats every node that it has not revoked
+ * as a member.
+ */
 export class TestMember {
   private constructor(
     readonly id: string,
@@ -40,7 +43,7 @@ export class TestMember {
     return create(RecordSchema, toWire(record as SignedRecord));
   }
 
-  /** Answers requests for enrolment on loopback. `changes` modify the server. */
+  /** Starts an enrolment server on loopback. `changes` overrides options of the server. */
   serve(changes: Partial<EnrolServerOptions> = {}): Promise<AsyncDisposable & { address: HostPort }> {
     const { id: nodeId, identity, records, isDenied, isMember } = this;
     const server = new EnrolServer({

@@ -7,7 +7,7 @@ import { type PeerCertificate, SERVER_NAME } from "./certificate.ts";
 import { connectionReason, unreachable } from "./errors.ts";
 import { DIAL_TIMEOUT_MS, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
 
-/** Length of the ticket in {@linkcode StreamTicket}, bytes. */
+/** Length of the ticket in {@linkcode StreamTicket}, in bytes. */
 const TICKET_BYTES = 32;
 
 export interface ByteStreamsOptions {
@@ -20,7 +20,7 @@ export interface ByteStreamsOptions {
 /** Credentials for opening a stream. The ticket is a one-time secret that authenticates the node that opens the stream. */
 export interface StreamTicket {
   ticket: Uint8Array;
-  /** Certificate of the node that expects the stream, PEM. */
+  /** Certificate of the node that expects the stream, in PEM format. */
   certificate: string;
 }
 
@@ -46,8 +46,9 @@ export interface ByteStream extends Disposable {
 }
 
 /**
- * Streams for the bulk data of gRPC calls between nodes. Each stream has its own TLS connection and does not use HTTP/2, which
- * takes several times as much CPU time per byte. The gRPC call transmits the stream's ticket, errors and cancellation.
+ * Streams for the bulk data of gRPC calls between nodes. Each stream has its own TLS connection and does not
+ * use HTTP/2, which takes several times as much CPU time per byte. The stream's ticket, errors and
+ * cancellation are transmitted by the gRPC call.
  */
 export class ByteStreams {
   readonly #options: ByteStreamsOptions;
@@ -124,7 +125,7 @@ export class ByteStreams {
       });
       const stream = opening.use(new OpenedStream(tls, signal));
       dial.signal.addEventListener("abort", () => stream[Symbol.dispose]());
-      await stream.write(ticket); // after the handshake
+      await stream.write(ticket); // this also waits for the TLS handshake
       opening.move();
       return stream;
     } catch (error) {
@@ -235,7 +236,7 @@ function drained(socket: TLSSocket): Promise<void> {
   });
 }
 
-/** Size of the read-ahead buffer, bytes. */
+/** Size of the read-ahead buffer, in bytes. */
 const BUFFER_BYTES = 512 << 10;
 
 /**
@@ -258,7 +259,7 @@ export async function* readAhead(conn: Pick<Deno.Conn, "read">): AsyncGenerator<
           await changed.promise;
           continue;
         }
-        // The consumer may still use the old buffer.
+        // Allocate a new buffer, because the consumer may still be using the old one.
         buffer = new Uint8Array(BUFFER_BYTES);
         [start, end] = [0, 0];
       }

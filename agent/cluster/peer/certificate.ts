@@ -7,12 +7,15 @@ import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
  * Name of a PEM file in the data directory. It contains this node's certificate for connections between nodes, and the private key.
  */
 export const CERTIFICATE_FILE = "peer.pem";
-/** The like for the proxy. It must not have the other key, which also protects the data of volumes and images between nodes. */
+/**
+ * Name of the PEM file with the proxy's certificate and private key. The proxy must not get the node's own
+ * key, which also protects volume and image data between nodes.
+ */
 export const PROXY_CERTIFICATE_FILE = "proxy.pem";
 const YEAR_MS = 365 * 86_400_000;
 /**
- * Validity period of a certificate, milliseconds. Peers pin certificates and ignore the dates, but some TLS stacks check them. The
- * period is long because clocks may be wrong by years.
+ * Validity period of a certificate, in milliseconds. Peers pin certificates and ignore the dates, but some
+ * TLS stacks check them. The period is long because clocks may be wrong by years.
  */
 export const VALIDITY_MS = 20 * YEAR_MS;
 /**
@@ -20,22 +23,27 @@ export const VALIDITY_MS = 20 * YEAR_MS;
  * connection uses the certificate then.
  */
 export const RENEW_WITHIN_MS = 10 * YEAR_MS;
-/** Earliest plausible time, milliseconds since the epoch. A clock that shows an earlier time is considered wrong. */
+/**
+ * Earliest plausible time, in milliseconds since the Unix epoch. A clock that shows an earlier time is
+ * considered wrong.
+ */
 export const EARLIEST_NOW_MS = Date.UTC(2026, 0, 1);
-/** Start of every certificate's validity, milliseconds since the epoch. */
+/** Start of every certificate's validity, in milliseconds since the Unix epoch. */
 export const NOT_BEFORE_MS = Date.UTC(2000, 0, 1);
 /** DNS name in every certificate; no public CA issues certificates for it. */
 export const SERVER_NAME = "node.hypercore.internal";
-/** Maximum size of {@linkcode CERTIFICATE_FILE}, bytes. */
+/** Maximum size of {@linkcode CERTIFICATE_FILE}, in bytes. */
 const MAX_FILE_BYTES = 64 * 1024;
 
 /** Certificate of this node for connections between nodes. */
 export interface PeerCertificate {
-  /** The certificate in DER. */
+  /** The certificate in DER format. */
   der: Uint8Array;
   certPem: string;
   keyPem: string;
-  /** SHA-256 of the DER, base64url without padding: the gossip tag `fp`. */
+  /**
+   * SHA-256 of the DER-encoded certificate, in base64url without padding. Published in the gossip tag `fp`.
+   */
   fingerprint: string;
   notAfterMs: number;
 }
@@ -76,7 +84,7 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
   try {
     return parse(text);
   } catch {
-    await Deno.remove(path); // nothing is lost, because peers learn the new fingerprint as after a renewal
+    await Deno.remove(path); // the damaged file can be replaced safely: peers learn the new fingerprint, as they do after a renewal
   }
 }
 

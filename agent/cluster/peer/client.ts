@@ -46,7 +46,7 @@ export interface PeerClientsOptions {
 export class PeerClients implements AsyncDisposable {
   readonly #options: PeerClientsOptions;
   readonly #limits: PeerLimits;
-  /** Connections by node id, the least recently used first. */
+  /** Connections by node id, ordered from least to most recently used. */
   readonly #sessions = new Map<string, PeerSession>();
   readonly #transports = new WeakMap<PeerSession, Transport>();
   #isClosed = false;
@@ -84,7 +84,10 @@ export class PeerClients implements AsyncDisposable {
     }
   }
 
-  /** Closes all connections. Calls in flight fail with `unavailable` and this reason; later ones reconnect. */
+  /**
+   * Closes all connections. Calls in flight fail with `unavailable` and the given reason. Later calls
+   * reconnect.
+   */
   reset(reason: string): void {
     for (const session of this.#sessions.values()) this.#drop(session, reason);
   }

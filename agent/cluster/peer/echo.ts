@@ -1,6 +1,7 @@
 /**
- * An echo on the cluster port, which shows whether a link passes full-sized packets. It uses TCP, because a network that clamps the
- * segment size works although it drops large datagrams. It has a connection of its own, because a lost packet would block all calls.
+ * An echo service on the cluster port, used to test whether a link passes full-sized packets. The echo uses
+ * TCP, because a network that clamps the TCP segment size works for us even though it drops large datagrams.
+ * Each test opens a separate connection, because a lost packet would block all calls on a shared one.
  *
  * @module
  */
@@ -8,21 +9,28 @@ import net from "node:net";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { HostPort } from "../../config.ts";
 
-/** First byte of a connection for an echo. Neither TLS nor a memberlist stream starts with it. */
+/** First byte of an echo connection. Neither TLS nor a memberlist stream starts with this byte. */
 export const ECHO = 0x45;
 /**
- * Sizes of the messages that test a link, bytes. The first is one large segment, because virtual switches let a burst of several pass
- * whatever their MTU. The second exceeds a standard frame, for interfaces with jumbo frames.
+ * Sizes of the messages that test a link for MTU problems, in bytes. The first message is a single large
+ * segment, because virtual switches pass a burst of several segments regardless of their MTU. The second
+ * message exceeds a standard Ethernet frame, to test interfaces with jumbo frames.
  */
 export const FULL_SIZES: readonly number[] = [1_420, 1_500];
-/** Sizes of messages that any link passes, bytes. */
+/** Sizes of messages that are small enough for any link, in bytes. */
 export const SMALL_SIZES: readonly number[] = [1];
-/** Most that one connection gets back, bytes. */
+/** Maximum amount of data that is echoed on one connection, in bytes. */
 export const MAX_ECHO_BYTES = 3_000;
-/** Time after which either side closes the connection, milliseconds. It lets a kernel that probes the MTU find it in both directions. */
+/**
+ * Timeout after which either side closes an echo connection, in milliseconds. It is long enough for the
+ * kernel's MTU probing to finish in both directions.
+ */
 export const ECHO_MS = 8_000;
 
-/** Reports whether the agent at an address returns messages of these sizes, one after the other, in time, and before `signal` aborts. Never throws. */
+/**
+ * Sends messages of the given sizes to an agent, one after the other. Returns whether all were echoed before
+ * the timeout and before `signal` aborted. Never throws.
+ */
 export async function echoes(
   { host, port }: HostPort,
   { sizes, signal, timeoutMs = ECHO_MS }: {
@@ -50,7 +58,10 @@ export async function echoes(
   }).finally(() => socket.destroy());
 }
 
-/** Returns what a connection sends, and closes it if that is more than {@linkcode MAX_ECHO_BYTES}. */
+/**
+ * Echoes the data received on a connection. Closes the connection if the data exceeds {@linkcode
+ * MAX_ECHO_BYTES}.
+ */
 export function answerEcho(socket: net.Socket): void {
   const timer = setTimeout(() => socket.destroy(), ECHO_MS);
   let leftBytes = MAX_ECHO_BYTES;

@@ -7,7 +7,7 @@ import { HandshakeError } from "./handshake/messages.ts";
 
 /** Context of a failed call, for its error message. */
 export interface FailedCall {
-  /** Name of the node for the message. */
+  /** Name of the called node, for the error message. */
   node: string;
   method: DescMethod;
   /** The caller's signal, to distinguish a cancellation from a connection failure. */
@@ -68,7 +68,10 @@ export function connectionReason(error: unknown): string {
   return error.message;
 }
 
-/** What follows "Cannot" for the methods whose names do not say it. */
+/**
+ * The action to put after "Cannot" in an error message, for RPC methods whose names do not describe the
+ * action well.
+ */
 const ACTIONS: Readonly<Record<string, string>> = {
   "BackupService.Create": "back up the volume",
   "BackupService.RemoveAll": "delete the backups",
@@ -120,7 +123,7 @@ const CODES: Partial<Record<Code, RuntimeErrorCode>> = {
   [Code.Unauthenticated]: "unauthenticated",
   [Code.Unavailable]: "unavailable",
   [Code.DeadlineExceeded]: "timeout",
-  // The node does not serve the method.
+  // The other node does not implement the method.
   [Code.Unimplemented]: "precondition",
 };
 

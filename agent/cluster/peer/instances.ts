@@ -1,6 +1,7 @@
 /**
- * Tells the instances of a node apart. A clone of a machine has all its keys, so each run of an agent also has a random id. The instance
- * that counts is the one that answers at the node's address in gossip. See docs/explanations/cluster.md.
+ * Detects cloned machines. A clone has all the keys of the real node, so each run of an agent (an instance)
+ * also has a random id. The legitimate instance is the one that responds at the node's gossip address. See
+ * docs/explanations/cluster.md.
  *
  * @module
  */
@@ -11,51 +12,63 @@ import type { Feature } from "../../rpc/mod.ts";
 import { callerOf } from "./caller.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
 
-/** Header of a call with the id of the caller's instance. */
+/** Request header that carries the instance id of the calling agent. */
 const INSTANCE_HEADER = "hypercore-instance";
-/** Trailer of a call that was refused because another instance of the caller answers. */
+/** Response trailer that marks a call as rejected because the caller is a clone of another running agent. */
 const CLONE_TRAILER = "hypercore-clone";
 
-/** Time after which an instance that was admitted for lack of an answer is checked again, milliseconds. */
+/**
+ * Time after which a calling agent is challenged again if the previous challenge got no response, in
+ * milliseconds. Its calls are accepted in the meantime.
+ */
 export const RECHECK_MS = 5_000;
 
-/** A run of an agent that has proved a node's identity. */
+/** One run of an agent that has authenticated as the node `nodeId`. */
 export interface Instance {
   nodeId: string;
-  /** Random id of the run. */
+  /** Random id that the agent generated when it started. */
   id: string;
-  /** IP address from which it has connected. */
+  /** IP address from which the agent has connected. */
   host: string;
 }
 
 export interface InstancesOptions {
   /** Random id of this run of the agent. */
   id: string;
-  /** Returns the address of a member in gossip. */
+  /** Returns a member's address according to gossip. */
   resolve: (nodeId: string) => Pick<PeerAddress, "host"> | undefined;
-  /** Returns the id of the instance at that address; undefined if none answers. Never throws. */
+  /**
+   * Asks the agent at the node's gossip address for its instance id. Returns undefined if there is no
+   * response. Never throws.
+   */
   challenge: (nodeId: string) => Promise<string | undefined>;
-  /** Monotonic clock, milliseconds. */
+  /** Monotonic clock, in milliseconds. */
   nowMs: () => number;
 }
 
-/** What this node knows of the instances of another one. */
+/** What this node knows about the agent instances that claim another node's identity. */
 interface Known {
-  /** Id of the instance whose calls are served. */
+  /** Id of the agent instance whose calls are accepted. */
   admitted?: string;
-  /** Time from which that is checked again; absent if it has answered a challenge. */
+  /**
+   * Time at which the accepted instance is challenged again, in milliseconds. Absent if it has responded to a
+   * challenge.
+   */
   recheckAtMs?: number;
-  /** Id of the instance that was refused last. */
+  /** Id of the agent instance that was most recently rejected as a clone. */
   refused?: string;
   challenge?: Promise<string | undefined>;
 }
 
-/** This instance's id, and the decision which instances of other nodes it serves. */
+/**
+ * Holds the instance id of the local agent, and decides which agent instances of other nodes may call this
+ * node.
+ */
 export class Instances {
   readonly id: string;
-  /** Called when an instance is refused for the first time. */
+  /** Called the first time that an agent instance is rejected as a clone. */
   onClone: (clone: Instance) => void = () => {};
-  /** Called when another node has refused a call of this instance. */
+  /** Called when another node has rejected a call because it considers the local agent a clone. */
   onRefused: () => void = () => {};
   readonly #options: InstancesOptions;
   readonly #known = new Map<string, Known>();
@@ -65,17 +78,23 @@ export class Instances {
     this.id = options.id;
   }
 
-  /** Reports whether another instance of the same node answers a challenge. Sends none while a node keeps its instance. */
+  /**
+   * Returns whether `instance` is a clone, which means that a different instance responds to a challenge at
+   * the node's gossip address. Sends no challenge as long as the node's calls come from the same confirmed
+   * instance.
+   */
   async isClone(instance: Instance): Promise<boolean> {
     const { resolve, nowMs } = this.#options;
     const { nodeId, id, host } = instance;
     const address = resolve(nodeId);
     if (address === undefined) return false;
-    // The usual first call needs no connection in the other direction.
+    // Accept a node's first call without a challenge if it comes from the node's gossip address. This saves a
+    // connection in the other direction.
     const known = this.#known.get(nodeId) ?? (host === address.host ? { admitted: id } : {});
     this.#known.set(nodeId, known);
     if (known.admitted === id) {
-      // In the background, so that a node that this one cannot reach waits only once.
+      // Repeat the challenge in the background, so that a caller that this node cannot reach is delayed only
+      // once.
       if ((known.recheckAtMs ?? Infinity) <= nowMs()) void this.#challenge(instance, known);
       return false;
     }
@@ -85,14 +104,17 @@ export class Instances {
     return true;
   }
 
-  /** Forgets the nodes that are no members any more. */
+  /** Forgets the nodes that are no longer members. */
   prune(): void {
     for (const nodeId of this.#known.keys()) {
       if (this.#options.resolve(nodeId) === undefined) this.#known.delete(nodeId);
     }
   }
 
-  /** Interceptor for outgoing calls: names this instance, and notices refusals. */
+  /**
+   * Interceptor for outgoing calls. Adds the local instance id, and calls `onRefused` if the call is rejected
+   * as coming from a clone.
+   */
   readonly identify: Interceptor = (next) => async (request) => {
     request.header.set(INSTANCE_HEADER, this.id);
     try {
@@ -103,9 +125,10 @@ export class Instances {
     }
   };
 
-  /** Interceptor for incoming calls: refuses those of clones with `unavailable`. */
+  /** Interceptor for incoming calls. Rejects calls from clones with `unavailable`. */
   readonly guard: Interceptor = (next) => async (request) => {
-    // Two nodes may challenge each other at once.
+    // Challenges skip the clone check. Otherwise, two nodes that challenge each other at the same time would
+    // deadlock.
     if (request.service === InstanceService) return await next(request);
     const id = request.header.get(INSTANCE_HEADER) ?? "";
     if (!await this.isClone({ ...callerOf({ values: request.contextValues }), id })) {
@@ -115,7 +138,10 @@ export class Instances {
     throw new ConnectError(message, Code.Unavailable, { [CLONE_TRAILER]: "1" });
   };
 
-  /** Admits the instance that answers, or `caller` if none does. Concurrent calls share one challenge. */
+  /**
+   * Challenges the caller's node, and from then on accepts the instance that responds, or `caller` if none
+   * responds. Concurrent calls share one challenge.
+   */
   #challenge(caller: Instance, known: Known): Promise<string | undefined> {
     const { challenge, nowMs } = this.#options;
     return known.challenge ??= challenge(caller.nodeId).then((answer) => {
@@ -127,7 +153,7 @@ export class Instances {
   }
 }
 
-/** Answers the challenges of other nodes. */
+/** Serves the RPC with which other nodes ask for this agent's instance id to detect clones. */
 export function serveInstance({ id }: Instances): Feature {
   return { peerApis: [peerApi(InstanceService, { methods: { challenge: () => ({ instanceId: id }) } })] };
 }

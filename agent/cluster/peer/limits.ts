@@ -4,13 +4,13 @@ import { HANDSHAKE_TIMEOUT_MS } from "./handshake/exchange.ts";
 export interface PeerLimits {
   /** Maximum number of unauthenticated connections. At the limit, one of them is evicted, see `UnauthenticatedConnections`. */
   pending: number;
-  /** Timeout for a connection's first byte, milliseconds. */
+  /** Timeout for a connection's first byte, in milliseconds. */
   firstByteMs: number;
-  /** Timeout for TLS and the handshake, milliseconds. */
+  /** Timeout for TLS and mutual authentication, in milliseconds. */
   handshakeMs: number;
   /**
-   * Timeout for the authentication of a node that wants to join, or of a bulk data stream, milliseconds. The connection is then
-   * closed.
+   * Timeout for the authentication of a joining node or of a bulk data stream, in milliseconds. After the
+   * timeout, the connection is closed.
    */
   enrolMs: number;
   /** Maximum number of authenticated connections from all nodes; further ones are refused. */
@@ -22,35 +22,38 @@ export interface PeerLimits {
   connectionsPerPeer: number;
   /** Maximum number of concurrent calls per connection; further ones are queued by the caller. */
   streamsPerConnection: number;
-  /** Maximum size of a message, bytes. A larger one gets `resource_exhausted`. */
+  /** Maximum size of a message, in bytes. A larger message fails with `resource_exhausted`. */
   messageBytes: number;
-  /** Maximum size of all headers of a call, bytes. */
+  /** Maximum size of all headers of a call, in bytes. */
   headerBytes: number;
-  /** Maximum deadline that a caller may request, milliseconds. */
+  /** Maximum deadline that a caller may request, in milliseconds. */
   deadlineMs: number;
   /**
-   * Idle timeout after which the server closes a connection without calls, milliseconds. Longer than `clientIdleMs`, so that the
-   * client closes it first.
+   * Idle timeout after which the server closes a connection without calls, in milliseconds. Longer than
+   * `clientIdleMs`, so that the client closes the connection first.
    */
   serverIdleMs: number;
-  /** Interval of the server's keepalive pings, milliseconds. */
+  /** Interval of the server's keepalive pings, in milliseconds. */
   serverPingMs: number;
-  /** Their timeout, milliseconds. Long, because a caller that is only busy must not lose its calls, and repeat them. */
+  /**
+   * Timeout for the response to a server's keepalive ping, in milliseconds. It is long, so that a caller that
+   * is merely busy does not lose its calls and have to repeat them.
+   */
   serverPingTimeoutMs: number;
-  /** Timeout for the response to a client's keepalive ping, milliseconds. */
+  /** Timeout for the response to a client's keepalive ping, in milliseconds. */
   pingTimeoutMs: number;
-  /** Drain timeout: how long a stopping server waits for calls in flight to complete, milliseconds. */
+  /** How long a stopping server waits for calls in flight to complete, in milliseconds. */
   drainMs: number;
   /**
    * Maximum number of open connections to other nodes, one per node. At the limit, the least recently used idle connection is
    * evicted.
    */
   openPeers: number;
-  /** Idle timeout after which a client closes a connection without calls, milliseconds. */
+  /** Idle timeout after which a client closes a connection without calls, in milliseconds. */
   clientIdleMs: number;
-  /** Time without received data after which a client sends a keepalive ping, milliseconds. */
+  /** Time without received data after which a client sends a keepalive ping, in milliseconds. */
   clientPingMs: number;
-  /** Default deadline of a unary call, including the time to connect, milliseconds. */
+  /** Default deadline of a unary call, including the time to connect, in milliseconds. */
   callMs: number;
 }
 

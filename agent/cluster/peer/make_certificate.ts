@@ -26,10 +26,13 @@ const OID = {
   basicConstraints: "2.5.29.19",
   ecdsaWithSha256: "1.2.840.10045.4.3.2",
 } as const;
-/** Length of a certificate's serial number, bytes. The number is random, because the certificate is self-signed. */
+/**
+ * Length of a certificate's serial number, in bytes. The number is random, because the certificate is
+ * self-signed.
+ */
 const SERIAL_BYTES = 16;
 
-/** Creates a private key for ECDSA P-256, PKCS#8 in DER. */
+/** Creates an ECDSA P-256 private key, encoded as PKCS#8 DER. */
 export function makeKey(): Uint8Array {
   const { privateKey } = generateKeyPairSync("ec", {
     namedCurve: "P-256",
@@ -40,7 +43,7 @@ export function makeKey(): Uint8Array {
 }
 
 export interface CertificateContent {
-  /** Private key for ECDSA P-256, PKCS#8 in DER. */
+  /** ECDSA P-256 private key, encoded as PKCS#8 DER. */
   key: Uint8Array;
   /** DNS names and IP addresses for which the certificate is valid. The first one is also the subject. */
   names: readonly string[];
@@ -48,7 +51,7 @@ export interface CertificateContent {
   notAfter: Date;
 }
 
-/** Creates a self-signed certificate (X.509 v3, ECDSA P-256, no CA), DER. */
+/** Creates a self-signed certificate (X.509 v3, ECDSA P-256, not a CA) in DER format. */
 export function makeCertificate(options: CertificateContent): Uint8Array {
   const key = createPrivateKey({ key: Buffer.from(options.key), format: "der", type: "pkcs8" });
   const publicKey = createPublicKey(key).export({ type: "spki", format: "der" });

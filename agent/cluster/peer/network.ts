@@ -16,7 +16,10 @@ import type { Observe } from "./metrics.ts";
 import { type Admission, type PeerHandlers, PeerPort } from "./port.ts";
 import { PeerServer } from "./server.ts";
 
-/** Timeout of a challenge, milliseconds. The first call of a node that has restarted at another address can wait that long. */
+/**
+ * Timeout of the challenge that checks whether a caller is a clone, in milliseconds. The first call from a
+ * node that has restarted at another address can be delayed by this long.
+ */
 const CHALLENGE_MS = 3_000;
 
 /** Address and certificate fingerprint of a node. */
@@ -158,14 +161,20 @@ export class PeerNetwork implements AsyncDisposable {
     this.#resolve = resolve;
   }
 
-  /** Closes connections to nodes that have left, or whose address or certificate has changed, and those from revoked nodes. */
+  /**
+   * Closes outgoing connections to nodes that have left or whose address or certificate has changed, and
+   * incoming connections from revoked nodes.
+   */
   changed(): void {
     this.#clients.refresh();
     this.instances.prune();
     this.#server?.closeFormerMembers();
   }
 
-  /** Closes the connections to other nodes, which no longer work. Calls in flight fail with this reason. */
+  /**
+   * Closes all outgoing connections, for use when they are known to be broken. Calls in flight fail with the
+   * given reason, and later calls reconnect.
+   */
   reconnect(reason: string): void {
     this.#clients.reset(reason);
   }

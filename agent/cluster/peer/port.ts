@@ -70,8 +70,9 @@ export interface SelfAuthenticating {
 }
 
 /**
- * Port of a node for gossip (UDP and TCP) and calls (TCP). The first byte of a TCP connection determines its protocol: TLS
- * connections carry calls of other agents; all others but echoes are memberlist streams for {@linkcode PeerPort.transport}.
+ * A node's port for gossip (UDP and TCP) and calls (TCP). The first byte of a TCP connection determines the
+ * protocol. TLS connections carry calls from other agents, and echo connections test the link. All other
+ * connections are memberlist streams for {@linkcode PeerPort.transport}.
  */
 export class PeerPort implements AsyncDisposable {
   /** Transport for gossip: UDP packets and TCP streams. Gossip owns and disposes it. */
@@ -153,8 +154,8 @@ export class PeerPort implements AsyncDisposable {
 
   #accepted(socket: net.Socket): void {
     const { limits, observe } = this.#options;
-    // Never removed, because an unhandled error would end the process. The close event that follows each error triggers the
-    // cleanup.
+    // This listener is never removed, because an unhandled error event would crash the process. The close
+    // event that follows each error triggers the cleanup.
     socket.on("error", () => {});
     if (this.#closing.signal.aborted) return void socket.destroy();
     const place: Place = { isEvicted: false, release: () => {} };
@@ -204,7 +205,7 @@ export class PeerPort implements AsyncDisposable {
       place,
       startedMs: performance.now(),
       secured: (secure) => {
-        // Otherwise `end` of the TLS connection leaves the TCP connection open (Deno 2.9).
+        // Close the TCP socket explicitly, because `end` on the TLS socket leaves it open (Deno 2.9).
         secure.once("finish", () => socket.end());
         socket.off("close", failed);
         clearTimeout(timer);

@@ -4,7 +4,7 @@ import { isFingerprint } from "./transcript.ts";
 import { type HandshakeBounds, type HandshakeIdentity, proveAsClient } from "./exchange.ts";
 import { HandshakeError } from "./messages.ts";
 
-/** Timeout for connecting to a peer: TCP, TLS and handshake, milliseconds. */
+/** Timeout for connecting to a peer, including TCP, TLS and mutual authentication, in milliseconds. */
 export const DIAL_TIMEOUT_MS = 10_000;
 
 /** ALPN ids of the connections between nodes, by purpose. */

@@ -4,14 +4,17 @@ import { exportedBinding, fingerprintOf, type IdentityProver, peerCertificate } 
 import { ClientProof, refused, ServerProof, type Step } from "./membership_proof.ts";
 import { bodyLength, HandshakeError, HEADER_BYTES, NONCE_BYTES } from "./messages.ts";
 
-/** Timeout of a handshake, milliseconds. */
+/** Timeout of a handshake, in milliseconds. */
 export const HANDSHAKE_TIMEOUT_MS = 5_000;
-/** Maximum delay between sending a refusal and closing the connection, milliseconds. It gives the peer time to read the refusal. */
+/**
+ * Maximum delay between sending a refusal and closing the connection, in milliseconds. The delay gives the
+ * peer time to read the refusal.
+ */
 export const LINGER_MS = 1_000;
 
 /**
- * Maximum amount of data that a server buffers from an unauthenticated client, bytes. Large enough for the longest proof of
- * identity. Beyond the limit, the connection is closed.
+ * Maximum amount of data that a server buffers from an unauthenticated client, in bytes. Large enough for the
+ * longest proof of identity. Beyond the limit, the connection is closed.
  */
 export const UNPROVED_BYTES = 32_768;
 
@@ -26,7 +29,7 @@ export interface HandshakeIdentity {
 
 /** Timeout and cancellation of a handshake. */
 export interface HandshakeBounds {
-  /** Timeout of the handshake, milliseconds; {@linkcode HANDSHAKE_TIMEOUT_MS} by default. */
+  /** Timeout of the handshake, in milliseconds. Defaults to {@linkcode HANDSHAKE_TIMEOUT_MS}. */
   timeoutMs?: number;
   signal?: AbortSignal;
 }
@@ -154,7 +157,7 @@ async function exchange(
       try {
         take(proof.receive(message));
       } catch (error) {
-        return end(error); // thrown by an event listener, it would end the process
+        return end(error); // an exception that escapes from an event listener would crash the process
       }
     }
   };
@@ -167,8 +170,8 @@ async function exchange(
   const aborted = () => end(signal!.reason);
   const timer = setTimeout(() => end(new HandshakeError("timeout", "us")), timeoutMs);
   signal?.addEventListener("abort", aborted, { once: true });
-  // This listener is never removed, because an unhandled error event would end the process. It does nothing, because a close event
-  // follows each error.
+  // This listener is never removed, because an unhandled error event would crash the process. It can be
+  // empty, because a close event follows each error.
   socket.on("error", () => {});
   socket.on("readable", pump);
   socket.on("end", lost);

@@ -1,16 +1,22 @@
 import { FORMATS } from "../../../../runtime/lib/formats.ts";
 
-/** Version in the handshake, which stands for all that follows on the connection. */
+/**
+ * Protocol version sent in the handshake. It applies to the handshake and to everything that follows on the
+ * connection.
+ */
 export const HANDSHAKE_VERSION = FORMATS.protocol;
-/** Length of a message header, bytes: type (1) and length of the body (2, big-endian). */
+/** Length of a message header, in bytes: 1 for the type, and 2 for the length of the body (big-endian). */
 export const HEADER_BYTES = 3;
-/** Maximum length of a message body without a proof of identity, bytes. */
+/** Maximum length of a message body without a proof of identity, in bytes. */
 export const MAX_BODY_BYTES = 256;
-/** Maximum length of a message body with a proof of identity, bytes. The proof contains all key rotations of the node. */
+/**
+ * Maximum length of a message body with a proof of identity, in bytes. The proof contains all key rotations
+ * of the node.
+ */
 export const MAX_SIGNED_BODY_BYTES = 32_767;
-/** Length of a nonce, bytes. */
+/** Length of a nonce, in bytes. */
 export const NONCE_BYTES = 32;
-/** Length of a proof of membership (HMAC-SHA-256), bytes. */
+/** Length of a proof of membership (HMAC-SHA-256), in bytes. */
 export const PROOF_BYTES = 32;
 
 /** Format of a node id: 1 to 128 printable ASCII characters without spaces, because ids are written to logs and metrics unescaped. */
@@ -78,7 +84,8 @@ export function decodeMessage(bytes: Uint8Array): Message | undefined {
     case TYPES.challenge: {
       const type = bytes[0] === TYPES.hello ? "hello" : "challenge";
       if (body.length < 1) return undefined;
-      // Other versions may have another format, so only the version is decoded. The receiver checks it first.
+      // Other protocol versions may use another format, so only the version is decoded. The receiver checks
+      // the version before any other field.
       if (body[0] !== HANDSHAKE_VERSION) {
         return { type, version: body[0], introduction: UNKNOWN };
       }

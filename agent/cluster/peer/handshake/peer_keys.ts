@@ -33,8 +33,9 @@ export class PeerKeys {
   }
 
   /**
-   * Reports whether connections that were authenticated with `key` are still valid. `key` is undefined in a cluster without a
-   * gossip key. With enrolment they are: there, an open connection depends only on the identity of its peer.
+   * Returns whether connections that were authenticated with `key` are still valid. `key` is undefined in a
+   * cluster without a gossip key. Always true in a cluster with enrolment, where an open connection depends
+   * only on the identity of the peer.
    */
   isInForce(key: Uint8Array | undefined): boolean {
     const keys = this.current();

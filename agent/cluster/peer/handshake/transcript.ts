@@ -108,11 +108,14 @@ export interface IdentityProver {
   prove(bytes: Uint8Array): Uint8Array;
   /** Reports whether the node `nodeId` created `proof` for `bytes`. If so, stores the node's key. Never throws. */
   verify(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
-  /** Like `verify`, but stores nothing, because the peer can be a stranger. */
+  /** Like `verify`, but does not store the node's key, because the peer may not be a member. */
   check(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
 }
 
-/** Returns the HMAC that proves possession of `key`, a cluster's secret or a join token, bound to one side of one connection. */
+/**
+ * Returns an HMAC that proves possession of `key`, which is a cluster secret or the key of a join token. The
+ * proof is valid only for one side of one connection.
+ */
 export function proveKey(key: Uint8Array, role: Role, transcript: Uint8Array): Uint8Array {
   return new Uint8Array(createHmac("sha256", key).update(inRole(role, transcript)).digest());
 }
