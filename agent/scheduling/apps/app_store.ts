@@ -69,19 +69,21 @@ export interface StoredRevision {
   value: AppRevision;
 }
 
-/** The author of an application's record, and what is stored before that record. */
+/** The author of a change to an application's record, and the other records that must be stored first. */
 export interface RecordChange extends Author {
   /** The desired revision, if it is new. */
   revision?: AppRevision;
   contents?: readonly Content[];
-  /** Replaces the state of the latest rollout. */
+  /** If set, replaces the stored state of the latest rollout. */
   rollout?: AppRollout;
 }
 
 /** What a change adds to the record store. */
 export interface Growth {
   added: Room & { applications: Amount };
-  /** Keys of all contents that it refers to, also of those that exist. */
+  /**
+   * Record keys of all file contents that the change refers to, including contents that are already stored.
+   */
   contents: readonly string[];
 }
 
@@ -95,13 +97,19 @@ export class AppStore
   /** Decoded revisions, least recently used first. */
   readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
   readonly #summaries = new WeakMap<StoredRecord, RevisionSummary>();
-  /** Groups by application, until one of its records changes. */
+  /**
+   * Cache of each application's service groups. An entry is dropped when a record of the application changes.
+   */
   readonly #groups = new Map<string, ServiceGroup[]>();
-  /** Rules by application, until one of its records changes. */
+  /**
+   * Cache of each application's routing rules. An entry is dropped when a record of the application changes.
+   */
   readonly #rules = new Map<string, ApplicationRules>();
-  /** Results of {@linkcode hasCopies} by application, until one of its records changes. */
+  /**
+   * Cached results of {@linkcode hasCopies}. An entry is dropped when a record of the application changes.
+   */
   readonly #hasCopies = new Map<string, boolean>();
-  /** Records of the applications whose invalid routes were logged. */
+  /** Application records whose invalid routes have already been logged, so that each is logged only once. */
   readonly #reported = new WeakSet<AppRecord>();
   readonly #log?: Log;
 
@@ -112,12 +120,15 @@ export class AppStore
     for (const prefix of [APP, REVISION, ROLLOUT]) records.listen(prefix, (record) => this.#stored(record));
   }
 
-  /** Calls `changed` with the name of an application after each write of one of its records, by this node or another one. */
+  /** Calls `changed` with an application's name whenever any node writes a record of that application. */
   watch(changed: (name: string) => void): void {
     this.#watchers.push(changed);
   }
 
-  /** Calls `removed` with each revision or content that this node or another one removes, and the name of its application. */
+  /**
+   * Calls `removed` whenever any node deletes a revision or a file content. The arguments are the
+   * application's name and the deleted record.
+   */
   watchRemovals(removed: (name: string, record: StoredRecord) => void): void {
     for (const prefix of [REVISION, CONTENT]) {
       this.#records.listen(prefix, ({ key, value }, before) => {
@@ -126,7 +137,10 @@ export class AppStore
     }
   }
 
-  /** Handles a record that is on this node's disk now, whichever member has written it. */
+  /**
+   * Handles a record that has just been saved to this node's disk, whether this node or another member wrote
+   * it.
+   */
   #stored({ key, value }: StoredRecord): void {
     const name = ownerOf(key);
     if (key.startsWith(APP) && value === undefined) this.#names.delete(name);
@@ -147,8 +161,9 @@ export class AppStore
   }
 
   /**
-   * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `requester`.
-   * `isEnding` is set while the application is being removed. It owns those of its desired and of its serving revision.
+   * Returns the application that owns an address, such as a domain or port. Returns undefined if the address
+   * is free or owned by `requester`. An application owns the addresses of its desired and its serving
+   * revision. `isEnding` is true while the application is being removed.
    */
   owner(wanted: Address, requester: string): { name: string; isEnding: boolean } | undefined {
     for (const name of this.#names) {
@@ -159,7 +174,10 @@ export class AppStore
     }
   }
 
-  /** Returns the addresses of an earlier revision that serves during a rollout or after its failure, as `KIND/VALUE`. */
+  /**
+   * Returns the addresses, as `KIND/VALUE`, of an earlier revision that is still serving during a rollout or
+   * after a failed one.
+   */
   #stillServed(name: string, { revision: desired }: AppRecord): string[] {
     const serving = this.rollout(name)?.value.serving ?? desired;
     const revision = serving === desired ? undefined : this.revision(name, serving);
@@ -197,8 +215,9 @@ export class AppStore
   }
 
   /**
-   * Returns the direct and indirect dependencies of a service in the serving revision, or in the desired one before any serves. The
-   * conditions of an update that has not succeeded may never be met. Returns none if the revision is unknown.
+   * Returns the direct and indirect dependencies of a service, or an empty list if the revision is unknown.
+   * Uses the serving revision, because the dependency conditions of an unfinished update may never be met.
+   * Uses the desired revision only if none is serving yet.
    */
   dependenciesOf({ application, service }: { application: string; service: string }): Dependency[] {
     const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
@@ -206,7 +225,10 @@ export class AppStore
     return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
   }
 
-  /** Reports whether the rollout that has started a replica still waits for it. The replica can arrive before the rollout's record. */
+  /**
+   * Returns whether the rollout that started a replica is still waiting for that replica. Also true if this
+   * node has learned of the replica before receiving the rollout's record.
+   */
   isRollingOut(id: string, { application, revision }: { application: string; revision: string }): boolean {
     const rollout = this.rollout(application)?.value;
     if (rollout === undefined) return true;
@@ -221,7 +243,10 @@ export class AppStore
     );
   }
 
-  /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
+  /**
+   * Returns the group of services that share volumes with a replica. During a rollout, the group has the
+   * services of both revisions, the desired revision first.
+   */
   groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
     const group = this.#groupsOf(application).find(({ services }) =>
       services.some(({ name }) => name === service)
@@ -229,12 +254,17 @@ export class AppStore
     return group ?? { services: [], volumes: [], slotIds: [slotId] };
   }
 
-  /** Returns the group of an application's services that has a volume; undefined if none has. */
+  /**
+   * Returns the group of an application's services that uses a volume, or undefined if no service uses it.
+   */
   groupWith(application: string, volume: string): ServiceGroup | undefined {
     return this.#groupsOf(application).find(({ volumes }) => volumes.includes(volume));
   }
 
-  /** See {@linkcode VolumeWriters.writersOf}. During a rollout it counts the services of both revisions. */
+  /**
+   * Counts the services that write to a volume; see {@linkcode VolumeWriters.writersOf}. During a rollout,
+   * the services of both revisions count.
+   */
   writersOf(volume: string): { count: number; isRollingOut: boolean } {
     const writers = { count: 0, isRollingOut: false };
     for (const application of this.#names) {
@@ -251,7 +281,8 @@ export class AppStore
   #groupsOf(application: string): readonly ServiceGroup[] {
     if (!this.#groups.has(application)) {
       const current = this.#current(application);
-      // A sealed revision may become readable without a change of its record.
+      // Do not cache an empty result: an encrypted revision may become readable without any change to its
+      // record.
       if (current.length === 0) return [];
       const all = this.revisions(application).map(({ value }) => value);
       this.#groups.set(application, serviceGroups(application, { current, all }));
@@ -259,7 +290,10 @@ export class AppStore
     return this.#groups.get(application)!;
   }
 
-  /** Reports whether the replica with this id should run, and no rollout decides about it. */
+  /**
+   * Returns whether the replica with this id is supposed to be running. Always false while a rollout or a
+   * removal is in progress.
+   */
   shouldServe(application: string, id: string): boolean {
     const rollout = this.rollout(application)?.value;
     if (rollout === undefined || rollout.phase === "rolling" || this.record(application)?.isRemoving) {
@@ -269,7 +303,10 @@ export class AppStore
     return !rollout.suspendedIds.includes(id) && services.some(({ replicaIds }) => replicaIds.includes(id));
   }
 
-  /** Returns the replicas that should run in the other members of the stateful sets that a replica's group is in. */
+  /**
+   * Returns the peers of a replica in its stateful sets (services with the same image, each with its own
+   * data). Only replicas that should be running and are outside the replica's own group are included.
+   */
   otherMembers(replica: Replica, volumes: Pick<VolumeRecords, "declaredBy">): SetReplica[] {
     const { application } = replica;
     const sets = statefulSets(
@@ -284,7 +321,10 @@ export class AppStore
     return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
   }
 
-  /** Reports whether a volume has the application's data for good. A move from Docker can be undone until its rollout has succeeded. */
+  /**
+   * Returns whether a volume is now the permanent location of the application's data. False during a
+   * migration from Docker, which can be undone until its rollout has succeeded.
+   */
   servesWith(application: string, { volume }: { volume: string }): boolean {
     if (this.record(application)?.isRemoving !== false) return false;
     if (!this.rollout(application)?.value.serving && this.isWithheld(application)) return false;
@@ -292,7 +332,10 @@ export class AppStore
       this.releases(application).some(({ service }) => requestedVolumes(service!.template!).includes(volume));
   }
 
-  /** Returns the services of the revisions that count now. */
+  /**
+   * Returns the services of the desired and the serving revision. A desired revision whose rollout has failed
+   * is left out if another revision is serving.
+   */
   releases(name: string): ServiceRelease[] {
     return this.#current(name).flatMap(({ services }) => services);
   }
@@ -302,25 +345,34 @@ export class AppStore
     return this.#current(name).at(0)?.services ?? [];
   }
 
-  /** Reports whether an application, or one of its services, has asked for more than one copy. */
+  /**
+   * Returns whether an application, or one of its services, has requested more than one copy of its volumes.
+   */
   hasCopies(name: string): boolean {
     if (!this.#hasCopies.has(name)) {
       const counts = this.#current(name).flatMap((
         { copies = 0, services },
       ) => [copies, ...services.map(({ service }) => service!.template!.volumeCopies)]);
-      // A sealed revision may become readable without a change of its record.
+      // Do not cache an empty result: an encrypted revision may become readable without any change to its
+      // record.
       if (counts.length === 0) return false;
       this.#hasCopies.set(name, counts.some((count) => count > 1));
     }
     return this.#hasCopies.get(name)!;
   }
 
-  /** Returns the values of `Replica.application_id` in the revisions that count now. They differ only after a partition. */
+  /**
+   * Returns the values of `Replica.application_id` in the desired and the serving revision. The two differ
+   * only after a network partition.
+   */
   idsOf(name: string): string[] {
     return this.#current(name).map(applicationIdOf).filter((id) => id !== "");
   }
 
-  /** Returns the desired revision, unless another serves after its failure, then the serving one. */
+  /**
+   * Returns the desired and the serving revision, in that order. Leaves out the desired revision if its
+   * rollout has failed and another revision is serving.
+   */
   #current(name: string): AppRevision[] {
     const [desired, rollout] = [this.record(name)?.revision, this.rollout(name)?.value];
     const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
@@ -335,7 +387,9 @@ export class AppStore
       .find((replica) => replica.id === id)?.release.service?.template;
   }
 
-  /** Returns the rules of an application's services, as far as this node has its revisions. */
+  /**
+   * Returns the routing rules of an application's services, from the revisions that this node has received.
+   */
   rulesOf(name: string): ApplicationRules {
     const known = this.#rules.get(name);
     if (known !== undefined) return known;
@@ -344,9 +398,11 @@ export class AppStore
     if (record === undefined) return { revisions: [] };
     const keys = new Set([rollout?.serving || record.revision, record.revision]);
     const current = [...keys].map((key) => this.revision(name, key));
-    // A sealed revision may become readable without a change of its record.
+    // An incomplete result must not be cached: an encrypted revision may become readable without any change
+    // to its record.
     const isComplete = !current.includes(undefined);
-    // Records arrive in any order, and a rolling update that another deploy has interrupted leaves replicas that serve.
+    // Records arrive in any order, so use the newest known revision if the serving one is missing. Also add
+    // the revisions of replicas that still serve after another deploy interrupted their rolling update.
     current[0] ??= this.revision(name, this.summaries(name).at(0)?.key ?? "");
     for (const id of rollout?.phase === "done" ? [] : rollout?.addedIds ?? []) {
       const has = (revision?: AppRevision) =>
@@ -375,15 +431,22 @@ export class AppStore
     }).sort(newestFirst);
   }
 
-  /** Reports whether an application is a `TakeOver` to which no port or URL has led yet. */
+  /**
+   * Returns whether an application is being migrated from Docker and has not yet been exposed on any port or
+   * URL.
+   */
   isWithheld(name: string): boolean {
     const rollout = this.rollout(name)?.value;
     if (rollout?.opensWith) return !this.rollout(rollout.opensWith)?.value.serving;
-    // A removal deletes the revisions before the record.
+    // This is also true if no revisions are left, which happens during a removal: revisions are deleted
+    // before the application's record.
     return !rollout?.serving && this.revisions(name).every(({ value }) => value.isWithheld);
   }
 
-  /** Returns what {@linkcode addRevision} and {@linkcode putRecord} would add. */
+  /**
+   * Returns the records and bytes that {@linkcode addRevision} and {@linkcode putRecord} would add to the
+   * record store.
+   */
   growthOf(name: string, { key, value }: StoredRevision, contents: readonly Content[]): Growth {
     const sealed = (key: string, { length }: Uint8Array) => key.length + length + SEALING_BYTES;
     const sizes = new Map(contents.map(({ digest, data }) => [`${CONTENT}${name}/${digest}`, data]));
@@ -413,7 +476,9 @@ export class AppStore
     return record && this.#records.open(record);
   }
 
-  /** Gives a stored revision another project, and deletes its earlier one unless another revision has that. */
+  /**
+   * Replaces the Compose files of a stored revision. Deletes the old files unless another revision uses them.
+   */
   async replaceProject(name: string, key: string, project: Content): Promise<void> {
     await this.addContents(name, [project]);
     const revision = this.revision(name, key)!;
@@ -439,12 +504,15 @@ export class AppStore
     contents: readonly Content[],
   ): Promise<void> {
     await this.addContents(name, contents);
-    // Environment variables can be secrets.
+    // The revision is encrypted, because environment variables can contain secrets.
     const options = { isSecret: true, replaces: NO_VERSION };
     await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
   }
 
-  /** Stores what stays of a failed revision. No quota refuses it, because the rollout could not end then. */
+  /**
+   * Stores the partial revision that remains after a failed rollout. Quotas do not apply, because the rollout
+   * could not finish if this write were rejected.
+   */
   async putPartial(name: string, { key, value }: StoredRevision): Promise<void> {
     const options = { isSecret: true, isRestored: true };
     await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
@@ -452,7 +520,8 @@ export class AppStore
 
   /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
   async addContents(name: string, contents: readonly Content[]): Promise<void> {
-    // If the application was just removed, the removal of its contents may arrive here later. They are then stored again.
+    // For a new application, store even the contents that seem to exist. An application of the same name may
+    // just have been removed, and the deletion of its contents may reach this node later.
     const isNew = !this.#names.has(name);
     for (const { digest, data } of contents) {
       const content = `${CONTENT}${name}/${digest}`;
@@ -508,8 +577,9 @@ export class AppStore
   }
 
   /**
-   * Stores the state of a rollout (compare-and-swap). `replaced` is the expected current state; throws `precondition` if another
-   * one is stored. Through {@linkcode AppStore.watch}, all members then route requests to its `servingIds`.
+   * Stores the state of a rollout with compare-and-swap. Throws `precondition` if the stored state is not
+   * `replaced`. All members are notified through {@linkcode AppStore.watch}, and then route requests to the
+   * rollout's `servingIds`.
    */
   async putRollout(name: string, rollout: AppRollout, replaced: AppRollout | undefined): Promise<void> {
     const key = `${ROLLOUT}${name}`;
@@ -532,18 +602,27 @@ export class AppStore
     await this.#records.remove(`${APP}${name}`);
   }
 
-  /** Deletes the host names and the versions of images that a removed application has left for its next deployment. */
+  /**
+   * Deletes the host names and image versions that were kept for the next deployment of a removed
+   * application.
+   */
   async forgetRemoved(name: string): Promise<void> {
     for (const prefix of [HOSTNAMES, VERSIONS_PREFIX]) await this.#records.remove(prefix + name);
   }
 
-  /** Returns the host names that the slots of an application have inherited, also after its removal. */
+  /**
+   * Returns the host names that the replica slots of an application have inherited. They are kept after the
+   * application is removed.
+   */
   hostnames(name: string): InheritedNames {
     const value = this.#records.get(`${HOSTNAMES}${name}`)?.value;
     return value === undefined ? {} : { ...fromBinary(AppHostnamesSchema, value).names };
   }
 
-  /** Stores them if they have changed. Keeps those of at most {@linkcode MAX_APPLICATIONS} removed applications. */
+  /**
+   * Stores an application's inherited host names if they have changed. Names are kept for at most {@linkcode
+   * MAX_APPLICATIONS} removed applications.
+   */
   async putHostnames(name: string, names: InheritedNames): Promise<void> {
     if (isDeepStrictEqual(names, this.hostnames(name))) return;
     await this.#records.put(
@@ -553,19 +632,22 @@ export class AppStore
     const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
       !this.#names.has(key.slice(HOSTNAMES.length))
     );
-    // The newest go, so that no client can displace the names of others.
+    // Delete the newest records first, so that a client cannot push out the host names of other applications.
     for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
       await this.#records.remove(key);
     }
   }
 
-  /** Returns an application's folders of nodes as they were stored, also after its removal. app_folders.ts tells which still count. */
+  /**
+   * Returns an application's record of host directories as stored, even after the application was removed.
+   * app_folders.ts filters out the obsolete entries.
+   */
   folders(name: string): AppFolders {
     const value = this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array();
     return this.#committed(name, fromBinary(AppFoldersSchema, value));
   }
 
-  /** Returns the stored folders of all applications, by their names. */
+  /** Returns the stored directory records of all applications, by application name. */
   allFolders(): Map<string, AppFolders> {
     return new Map(
       this.#records.list(FOLDERS).flatMap((record) => {
@@ -576,21 +658,27 @@ export class AppStore
     );
   }
 
-  /** Returns the pending folders if their revision has become the desired one, and otherwise the folders from before it. */
+  /**
+   * Returns the pending directory record if its revision has become the desired one. Otherwise returns the
+   * previous directory record.
+   */
   #committed(name: string, { pending, ...before }: AppFolders): AppFolders {
     return pending !== undefined && pending.revision === this.record(name)?.revision
       ? pending.folders!
       : before;
   }
 
-  /** Returns the covered folders of all applications, as of their last changes, without those that were released. */
+  /**
+   * Returns the managed directories of all applications, as recorded by each application's last change.
+   * Released directories are left out.
+   */
   coveredFolders(): AppFolders["volumes"] {
     return [...this.allFolders().values()].flatMap(({ volumes, outdated }) =>
       volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume))
     );
   }
 
-  /** Stores an application's folders if they have changed. */
+  /** Stores an application's directory record if it has changed. */
   async putFolders(name: string, folders: AppFolders): Promise<void> {
     const key = `${FOLDERS}${name}`;
     const value = toBinary(AppFoldersSchema, folders);
@@ -599,8 +687,9 @@ export class AppStore
   }
 
   /**
-   * Stores folders that count only once {@linkcode putRecord} has made `revision` the desired one. Call {@linkcode putFolders} with
-   * them after that, for nodes that run version 0.4.0.
+   * Stores a directory record that takes effect only once {@linkcode putRecord} has made `revision` the
+   * desired one. Afterwards, call {@linkcode putFolders} with the same value, because nodes that run version
+   * 0.4.0 ignore pending records.
    */
   async putPendingFolders(name: string, pending: { revision: string; folders: AppFolders }): Promise<void> {
     await this.putFolders(name, { ...this.folders(name), pending: create(PendingFoldersSchema, pending) });
@@ -610,7 +699,10 @@ export class AppStore
     return this.#records.level(quota);
   }
 
-  /** Returns the names of the applications with records in these quotas, also of removed ones: first those with the most bytes. */
+  /**
+   * Returns the names of the applications, including removed ones, that have records in these quotas. The
+   * application that uses the most bytes comes first.
+   */
   largestHolders(quotas: readonly (keyof Room)[]): string[] {
     const sums = new Map<string, number>();
     for (
@@ -622,7 +714,10 @@ export class AppStore
     return [...sums].sort((a, b) => b[1] - a[1]).map(([name]) => name);
   }
 
-  /** Like {@linkcode revisions}, but decodes each revision only once. */
+  /**
+   * Returns a summary of each revision of an application, newest first. Cheaper than {@linkcode revisions},
+   * because each revision is decoded only once.
+   */
   summaries(name: string): RevisionSummary[] {
     return this.#records.list(`${REVISION}${name}/`).flatMap((record) => this.#summary(record) ?? []).sort(
       newestFirst,
@@ -641,7 +736,10 @@ export class AppStore
     return this.#records.list(`${REVISION}${name}/`).length;
   }
 
-  /** Returns the revisions and contents of an application; undefined while this node cannot read its desired or serving revision. */
+  /**
+   * Returns the stored revisions and file contents of an application, for garbage collection. Returns
+   * undefined while this node cannot read the desired or the serving revision.
+   */
   holdings(name: string): Holdings | undefined {
     const revisions = this.summaries(name);
     const desired = this.record(name)?.revision ?? "";
@@ -661,14 +759,17 @@ export class AppStore
     };
   }
 
-  /** Deletes revisions, and then contents. */
+  /** Deletes the given revisions of an application, and then the given file contents. */
   async removeParts(name: string, { revisions, contents }: Garbage): Promise<void> {
     for (const keys of [revisions.map((key) => `${REVISION}${name}/${key}`), contents]) {
       await Promise.all(keys.map((key) => this.#records.remove(key)));
     }
   }
 
-  /** Reports whether the record with this key is the desired or the serving revision of an application, or a content of one. */
+  /**
+   * Returns whether the record with this key is the application's desired or serving revision, or a file
+   * content of either.
+   */
   needs(name: string, key: string): boolean {
     const record = this.record(name);
     if (record === undefined || record.isRemoving) return false;
@@ -679,7 +780,7 @@ export class AppStore
     });
   }
 
-  /** Stores a removed revision or content again, unless it is back already. */
+  /** Stores a deleted revision or file content again, unless it has already been restored. */
   async restore(removed: StoredRecord): Promise<void> {
     if (this.#records.get(removed.key) !== undefined) return;
     await this.#records.put(removed.key, this.#records.open(removed), { isSecret: true, isRestored: true });
@@ -700,7 +801,10 @@ export class AppStore
     return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, FOLDERS].map((prefix) => prefix + name);
   }
 
-  /** Returns the names of the applications that are down and have left a record, and then of the deployed ones. */
+  /**
+   * Returns the names of the removed applications that still have a record, followed by the names of the
+   * deployed applications.
+   */
   knownNames(): string[] {
     const left = [VERSIONS_PREFIX, HOSTNAMES, FOLDERS].flatMap((prefix) => this.#records.list(prefix)).map((
       { key },
@@ -708,7 +812,7 @@ export class AppStore
     return [...new Set(left).difference(this.#names), ...this.#names];
   }
 
-  /** Reports whether an application is deployed, or has left a record when it was removed. */
+  /** Returns whether an application is deployed, or was removed and still has a record. */
   isKnown(name: string): boolean {
     return this.keysOf(name).some((key) => this.#records.get(key) !== undefined);
   }
@@ -730,7 +834,10 @@ export class AppStore
     return value;
   }
 
-  /** Returns undefined for a revision that cannot be read. Summaries are small, so all stay cached. */
+  /**
+   * Returns the summary of a revision, or undefined if the revision cannot be read. Summaries are small, so
+   * all of them stay cached.
+   */
   #summary(record: StoredRecord): RevisionSummary | undefined {
     const known = this.#summaries.get(record);
     if (known !== undefined) return known;
@@ -784,7 +891,10 @@ function newestFirst(a: { key: string }, b: { key: string }): number {
   return numberOf(b.key) - numberOf(a.key) || (a.key < b.key ? 1 : -1);
 }
 
-/** Returns the keys of the records with the files of a revision, each once, without those of the cluster's secrets. */
+/**
+ * Returns the record keys of a revision's file contents, without duplicates. Cluster secrets are not
+ * included.
+ */
 function contentsOf({ services, project }: AppRevision): string[] {
   const records = services.flatMap(({ service, outdated }) => [service!, ...Object.values(outdated)]).flatMap(
     ({ template }) => template!.files.map(({ record }) => record),

@@ -19,19 +19,19 @@ export interface AppVolumesOptions {
 
 /** A volume of an application. */
 export interface AppVolume extends VolumeHolder {
-  /** Why `remove --volumes` keeps it; undefined if it is deleted. */
+  /** Why `remove --volumes` keeps this volume. Undefined if the command deletes it. */
   keptFor: string | undefined;
-  /** The path that it covers at its home, if any. */
+  /** Path of the managed directory on the home node that this volume backs, if any. */
   coveredFolder: string | undefined;
 }
 
 /** A volume that an application uses now. */
 export interface UsedVolume extends VolumeHolder {
-  /** Absent if it has no periodic backups. */
+  /** The schedule of the volume's periodic backups. Absent if the volume has none. */
   plan?: BackupPlan;
 }
 
-/** A removal that has begun. */
+/** An application removal that is in progress. */
 export interface Removal {
   plan: Plan;
   removesVolumes: boolean;
@@ -52,7 +52,10 @@ export class AppVolumes {
     this.#options = options;
   }
 
-  /** Returns a function that lists the existing volumes of an application by name, also after its records are deleted. */
+  /**
+   * Returns a function that lists the application's existing volumes, ordered by name. The function still
+   * works after the application's records are deleted.
+   */
   of(application: string): () => AppVolume[] {
     const { store, volumeRecords } = this.#options;
     const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
@@ -82,7 +85,10 @@ export class AppVolumes {
         }));
   }
 
-  /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */
+  /**
+   * Returns the volumes that an application's services use, including volumes declared by their images,
+   * ordered by name.
+   */
   used(application: string): UsedVolume[] {
     const { store, volumeRecords } = this.#options;
     const holders = volumeRecords.holders();
@@ -93,7 +99,8 @@ export class AppVolumes {
     for (const release of store.releases(application)) {
       const { service, replicaIds, nodes } = release;
       const named = [...volumesOf(variantsOf(release))];
-      // The former slots of a service with named volumes stay with these. Others may be on any node.
+      // If a service has named volumes, include the volumes of its former replica slots, which stay on the
+      // same node. For other services, those volumes could be on any node, so only current slots count.
       const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },
@@ -122,15 +129,16 @@ export class AppVolumes {
 }
 
 /**
- * Returns why a volume is kept, by its name from the Compose file: `APP_NAME` for a named volume, `APP.SERVICE..PATH` for an
- * anonymous one, and `APP.FOLDER` for a folder of the project or a node. Application names contain neither `.` nor `_`.
+ * Returns why a volume must be kept, judging only by its name, or undefined if it may be deleted. The name is
+ * `APP_NAME` for a named volume, `APP.SERVICE..PATH` for an anonymous volume, and `APP.FOLDER` for a
+ * directory of the project or of a node. Application names contain neither `.` nor `_`.
  */
 function reasonByName(application: string, volume: string): string | undefined {
   if (!isNamedAfter(application, volume)) return `its name does not begin with ${application}_`;
   if (isFolderVolume(volume, application)) return "it holds the data of one of the project's directories";
 }
 
-/** Returns a service or, if it is global, its form on each of its nodes. */
+/** Returns the per-node variants of a global service, or a list with just the service if it is not global. */
 export function variantsOf({ service, nodes }: ServiceRelease): Service[] {
   return service!.isGlobal ? nodes.map((node) => onNode(service!, node)) : [service!];
 }
@@ -139,7 +147,7 @@ function volumesOf(services: readonly Service[]): Set<string> {
   return new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
 }
 
-/** Returns the services of all slots that an application has had, by slot id. */
+/** Maps the id of every replica slot in these releases to the name of the slot's service. */
 function slotsOf(application: string, releases: readonly ServiceRelease[]): Map<string, string> {
   return new Map(
     desiredReplicas({ services: releases }).map((

@@ -18,14 +18,14 @@ export interface AppWatcherOptions {
 }
 
 /**
- * Passes each change of an application to all that act on it on this node. A deploy calls no controller: it writes records, and each
- * member that stores them arrives at {@linkcode AppWatcher.recordsChanged}.
+ * Notifies this node's components of each change to an application. A deploy does not call a controller
+ * directly. It writes records, and every member that stores them calls {@linkcode AppWatcher.recordsChanged}.
  */
 export class AppWatcher {
   readonly #options: AppWatcherOptions;
   /** Pending calls of {@linkcode next}, by application. */
   readonly #waiting = new Map<string, Set<() => void>>();
-  /** Applications that may have had rules or domains at their last change. */
+  /** Applications that may have had routing rules or domains when they last changed. */
   readonly #ruled = new Set<string>();
   readonly #listeners: ((application: string) => void)[] = [];
   readonly #dependencies = new DependencyWatch();
@@ -34,7 +34,7 @@ export class AppWatcher {
     this.#options = options;
   }
 
-  /** Applies the stored records, and watches them from now on. */
+  /** Applies the stored application records, and starts watching for changes. */
   start(): void {
     const { store, replicaBackups } = this.#options;
     store.watch((application) => this.recordsChanged(application));
@@ -53,12 +53,15 @@ export class AppWatcher {
   recordsChanged(application: string): void {
     const { store, local } = this.#options;
     this.#route(application);
-    // This node's published state marks adopted workloads, so it must be published again.
+    // Republish this node's state, because the state marks workloads that were converted to applications.
     if (store.record(application)?.adoptedId) local.changed();
     this.#wake(application);
   }
 
-  /** Handles the cluster core's effect `application`: a replica has started, stopped or become healthy, or its node has changed. */
+  /**
+   * Handles the cluster core's `application` effect, which means that a replica has started, stopped or
+   * become healthy, or that a replica's node has changed.
+   */
   replicasChanged(application: string): void {
     const { store, core, manager } = this.#options;
     const observed = { instances: core.replicas(application), releases: () => store.releases(application) };
@@ -85,7 +88,10 @@ export class AppWatcher {
     if (waiting.size === 0 && this.#waiting.get(application) === waiting) this.#waiting.delete(application);
   }
 
-  /** Sends the application's requests to the replicas that its rollout names, by the rules in its revisions. */
+  /**
+   * Updates the routes of an application: which replicas receive requests (from the rollout), and the routing
+   * rules (from the revisions).
+   */
   #route(application: string): void {
     const { store, core, driver } = this.#options;
     const rollout = store.rollout(application)?.value;

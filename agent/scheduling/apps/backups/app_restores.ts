@@ -42,9 +42,12 @@ export interface AppRestoresOptions
   registers: Pick<Registers, "records" | "read">;
 }
 
-/** See `RestoreAppRequest`. */
+/** Options for restoring an application. See the protobuf message `RestoreAppRequest`. */
 export interface RestoreRequest extends OnBehalf, Source {
-  /** Milliseconds since the epoch. The newest restore point by default. */
+  /**
+   * Restores the newest restore point at or before this time, in milliseconds since the epoch. Defaults to
+   * the newest one overall.
+   */
   atMs?: number;
   acceptsUnknownImages?: boolean;
   client?: Principal;
@@ -52,7 +55,7 @@ export interface RestoreRequest extends OnBehalf, Source {
 
 /** Result of a restore of an application. See `RestoreAppResponse`. */
 export interface AppRestore {
-  /** Time of the data, milliseconds since the epoch. */
+  /** Time of the restore point that was restored, in milliseconds since the epoch. */
   atMs: number;
   volumes: { name: string; node: string; keptAs: string; isRecreated: boolean }[];
   unchanged: string[];
@@ -64,20 +67,23 @@ export interface AppRestore {
 /** A restore that has passed all checks. */
 interface RestorePlan {
   restorePoint: AppRestorePoint;
-  /** The restore points before it, oldest first. */
+  /** The restore points before the chosen one, oldest first. */
   earlier: AppRestorePoint[];
   contexts: ReadonlyMap<string, BackupContext>;
-  /** The volumes whose data is replaced. `sourceId` differs from `id` if the volume has taken the name of a deleted one. */
+  /**
+   * The existing volumes whose data is replaced. `sourceId` is the id in the backup. It differs from `id` if
+   * the backed-up volume was deleted and a new volume has its name.
+   */
   replaced: (VolumeHolder & { sourceId: string })[];
   deleted: AppRestorePoint["volumes"];
   stopped: StoppedServices;
-  /** The images in the restore point; none if they are unknown. */
+  /** The images that the restore point records. Empty if they are unknown. */
   recorded: RunImage[];
 }
 
 type Run = RestoreRequest & { application: string; action: string };
 
-/** Puts the volumes of applications back to restore points. */
+/** Restores the volumes of applications from restore points. */
 export class AppRestores {
   readonly #options: AppRestoresOptions;
 
@@ -86,8 +92,9 @@ export class AppRestores {
   }
 
   /**
-   * Restores the newest restore point up to `atMs`. Throws `not-found` if there is none, and `unavailable` if a node that it needs is
-   * unreachable. Throws `precondition` if it is lost, during a rollout, and while another application uses one of the volumes.
+   * Restores the newest restore point at or before `atMs`. Throws `not-found` if there is none, and
+   * `unavailable` if a required node is unreachable. Throws `precondition` if the restore point is damaged,
+   * if a rollout is in progress, or if another application uses one of the volumes.
    */
   async restore(application: string, request: RestoreRequest): Promise<AppRestore> {
     const { locks, dataImages, nodeId } = this.#options;
@@ -182,7 +189,10 @@ export class AppRestores {
     return { restorePoint, earlier: restorePoints.slice(0, index) };
   }
 
-  /** Returns the volumes that have the name of a backed-up volume now. Throws `precondition` if that name has passed to another owner. */
+  /**
+   * Returns the existing volumes that have the same name as a backed-up volume. Throws `precondition` if that
+   * name now belongs to another owner.
+   */
   #holdersFor({ id: sourceId, name }: { id: string; name: string }, { application, action }: Run) {
     const { registers, inventory } = this.#options;
     const holders = registers.records.holders(name);
@@ -197,7 +207,10 @@ export class AppRestores {
     throw refusal(action, "precondition", reason);
   }
 
-  /** Deleted volumes come back only after the others are copied, so that most failures change nothing. */
+  /**
+   * Performs a planned restore. Deleted volumes are recreated only after the data of the existing volumes has
+   * been copied, so that most failures leave everything unchanged.
+   */
   async #carryOut(plan: RestorePlan, run: Run): Promise<RestoredInPlace> {
     const { restorePoint: { atMs }, replaced, stopped } = plan;
     const { application, isOffsite, signal } = run;
@@ -220,7 +233,7 @@ export class AppRestores {
       return { keptAs, problems: [...deleted.problems, ...problems] };
     } catch (error) {
       if (error instanceof UndecidedRestore) throw error;
-      await preparing?.catch(() => {}); // `error` reports its failure
+      await preparing?.catch(() => {}); // a failure of `preparing` is already reported through `error`
       if (deleted.recreated.length > 0) {
         const message =
           `${reasonOf(error)}. Only these deleted volumes are back: ${deleted.recreated.join(", ")}. ` +
@@ -249,7 +262,10 @@ export class AppRestores {
     });
   }
 
-  /** Returns a sentence for each managed directory whose files are not at its path. The home node checks the other paths itself. */
+  /**
+   * Returns a warning for each managed directory whose restored files are not available at its path. The home
+   * node checks the remaining paths itself.
+   */
   #unavailablePaths(
     restored: readonly VolumeHolder[],
     { application, deleted }: Run & Pick<RestorePlan, "deleted">,
@@ -272,7 +288,10 @@ export class AppRestores {
     });
   }
 
-  /** Returns a line for each recreated volume that may be on another node than before. A placement constraint can then reject `up`. */
+  /**
+   * Returns advice for each recreated volume that may now be on a different node, because a placement
+   * constraint could then make `up` fail.
+   */
   #nodeAdvice({ deleted, contexts, restorePoint }: RestorePlan, { application, isOffsite }: Run): string[] {
     const { core, registers } = this.#options;
     if (core.nodes().length === 1) return [];
@@ -298,7 +317,8 @@ export class AppRestores {
     const { store, registers } = this.#options;
     if (store.record(application) !== undefined) {
       const differing = stopped.images();
-      // An earlier restore has stopped these services, and they have the images of this one.
+      // Services that an earlier restore left stopped, and whose images match this restore point, can be
+      // started again.
       const matching = stoppedBefore.filter((name) => !differing.some(({ service }) => service === name));
       const starts = matching.map((name) =>
         `${name} is still stopped. Start it with: hypercore start ${application}/${name}`
@@ -313,7 +333,8 @@ export class AppRestores {
         ...stoppedAdvice(application, { recorded, differing, revision: revision?.value.number }),
       ];
     }
-    // A backup after "down -v" lacks the deleted volumes, and "up" would create them empty.
+    // Point out volumes that only earlier restore points contain. A backup made after "down -v" lacks the
+    // deleted volumes, and "up" would create them empty.
     const lastTimes = new Map(
       earlier.flatMap(({ atMs, volumes }) => volumes.map(({ name }) => [name, atMs])),
     );

@@ -20,15 +20,15 @@ export interface DataImagesOptions {
 /** A replica and its image. */
 export interface ReplicaImage extends RunImage {
   id: string;
-  /** Absent if no node has the replica. */
+  /** The replica's container. Absent if no node has one. */
   instance?: ListedInstance;
   /** False for a replica of an earlier revision that is about to be removed. */
   isDesired: boolean;
 }
 
-/** The services that a command starts although the user has not named them. */
+/** The services that a command would start although the user did not name them. */
 export interface UnnamedStarts {
-  /** Services whose stopped replicas start again. A completed replica does not. */
+  /** Services whose stopped replicas would be started again. Completed replicas are not restarted. */
   resumed: readonly string[];
   /** Services that get new replicas. */
   renewed?: readonly string[];
@@ -36,8 +36,8 @@ export interface UnnamedStarts {
 }
 
 /**
- * Knows which images last ran on an application's data. Backups record them. They are the deployed images, except for services that
- * have not started since a restore.
+ * Tracks which images last ran on an application's data, so that backups can record them. These are the
+ * deployed images, except for services that have not started since a restore.
  */
 export class DataImages {
   readonly #options: DataImagesOptions;
@@ -46,13 +46,16 @@ export class DataImages {
     this.#options = options;
   }
 
-  /** Returns the image of each service, also while the application is down. */
+  /**
+   * Returns the image that last ran on the data of each service. Also works while the application is down.
+   */
   of(application: string): RunImage[] {
     const { store, versions } = this.#options;
     const noted = versions.dataImages(application)?.images;
     if (store.record(application)?.isRemoving !== false) return noted ?? versions.lastRun(application);
     const stopped = this.#unstarted(application);
-    // During a rollout, the newer image counts once it has a replica, because it may have migrated the data.
+    // During a rollout, prefer the newer image as soon as it has a container, because that container may have
+    // migrated the data.
     const rank = ({ instance }: ReplicaImage) =>
       instance === undefined ? -1 : numberOf(instance.workload.sourceRequest!.replica!.revision);
     const present = this.#replicas(application).filter(({ isDesired }) => isDesired).sort((a, b) =>
@@ -62,7 +65,8 @@ export class DataImages {
       present.map(({ service, imageRef, digest }) => [service, { service, imageRef, digest }]),
     );
     for (const service of stopped) images.delete(service);
-    // A stopped service may have had another name in the restore point.
+    // For stopped services, use all restored images that match no running service, because a service may have
+    // been renamed since the restore point.
     const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
     return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
   }
@@ -77,7 +81,9 @@ export class DataImages {
     return this.#replicas(application).filter((replica) => !isRecorded(replica, recorded));
   }
 
-  /** Returns the names of the services that the latest restore has left stopped, and that have not started since. */
+  /**
+   * Returns the names of the services that the latest restore left stopped and that have not started since.
+   */
   leftStopped(application: string): string[] {
     const completed = this.#options.core.replicas(application).filter(({ workload }) =>
       workload.status === "completed"
@@ -86,7 +92,10 @@ export class DataImages {
     return this.#unstarted(application).filter((service) => !completed.includes(service));
   }
 
-  /** Returns the names of the services whose images differed at the latest restore, and that have not started since. */
+  /**
+   * Returns the names of the services whose images did not match the latest restore, and that have not
+   * started since. Includes completed services.
+   */
   #unstarted(application: string): string[] {
     const { stopped = {} } = this.#options.versions.dataImages(application) ?? {};
     if (Object.keys(stopped).length === 0) return [];
@@ -110,7 +119,10 @@ export class DataImages {
     throw refusal(action, "precondition", reason);
   }
 
-  /** Notes that a restore is about to bring back the data of these images. Needs the application's lock. Returns a function that undoes this. */
+  /**
+   * Records that a restore is about to bring back data that these images wrote. Returns a function that
+   * undoes the change. The caller must hold the application's lock.
+   */
   async noteRestore(application: string, images: readonly RunImage[]): Promise<() => Promise<void>> {
     const { versions } = this.#options;
     const before = versions.dataImages(application);
@@ -122,7 +134,10 @@ export class DataImages {
     return () => versions.putDataImages(application, before);
   }
 
-  /** Notes the images for the time after an application's removal. Needs its lock. */
+  /**
+   * Saves the application's current images, so that they are still known after its removal. The caller must
+   * hold the application's lock.
+   */
   async noteRemoval(application: string): Promise<void> {
     const images = this.of(application);
     await this.#options.versions.putDataImages(application, create(DataImagesSchema, { images }));

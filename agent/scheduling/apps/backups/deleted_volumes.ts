@@ -13,19 +13,21 @@ export interface DeletedVolumesOptions {
   registers: Pick<Registers, "records">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   recreate: NodeBackups["recreate"];
-  /** The time and source of the restore point, and its contexts by volume id. */
+  /** Time of the restore point, in milliseconds since the epoch. */
   atMs: number;
   isOffsite: boolean;
   contexts: ReadonlyMap<string, BackupContext>;
-  /** The volumes of the restore point that exist. `sourceId` is the id that each had in it. */
+  /**
+   * The volumes of the restore point that still exist. `sourceId` is the volume's id in the restore point.
+   */
   replaced: readonly (VolumeHolder & { sourceId: string })[];
 }
 
-/** Creates the deleted volumes of one restore point again. The caller holds the application's lock. */
+/** Recreates the deleted volumes of one restore point. The caller must hold the application's lock. */
 export class DeletedVolumes {
-  /** Names of the volumes that are back. */
+  /** Names of the volumes that have been recreated so far. */
   readonly recreated: string[] = [];
-  /** Why they cannot be read, or lack copies. */
+  /** Messages about recreated volumes that cannot be read or have too few copies. */
   readonly problems: string[] = [];
   readonly #application: string;
   readonly #options: DeletedVolumesOptions;
@@ -35,7 +37,10 @@ export class DeletedVolumes {
     this.#options = options;
   }
 
-  /** Throws the errors of the nodes. */
+  /**
+   * Recreates the volumes from their backups, one after another. Errors from the nodes that do the work are
+   * rethrown.
+   */
   async recreate(volumes: readonly { id: string; name: string }[], signal: AbortSignal): Promise<void> {
     const { recreate, recordSync, atMs, isOffsite } = this.#options;
     for (const { id, name } of volumes) {
@@ -47,14 +52,18 @@ export class DeletedVolumes {
     }
   }
 
-  /** Returns the node on which the services of a volume can mount it together with their other volumes. */
+  /**
+   * Chooses the node on which to recreate a volume, so that its services can mount it together with their
+   * other volumes.
+   */
   #nodeFor({ id, name }: { id: string; name: string }): string {
     const { store, core, registers: { records }, contexts, replaced, nodeId: selfId } = this.#options;
     const group = store.groupWith(this.#application, name)?.volumes ?? [];
     const formerNodeId = contexts.get(id)?.nodeId;
     const neighbors = replaced.filter(({ sourceId }) => contexts.get(sourceId)?.nodeId === formerNodeId)
       .map(({ nodeId }) => nodeId);
-    // The groups of an application that is down are unknown. If all neighbors have moved since the backup, the volume follows them.
+    // If the application is down, it is unknown which volumes must share a node. So if all volumes that
+    // shared this volume's node have moved since the backup, put this volume where they are.
     const hasStayed = neighbors.length === 0 || neighbors.includes(formerNodeId ?? "");
     const preferred = [
       ...group.flatMap((volume) => records.holders(volume)).map(({ nodeId }) => nodeId),
@@ -66,7 +75,10 @@ export class DeletedVolumes {
     return preferred.find((nodeId) => usable.some((node) => node.id === nodeId)) ?? selfId;
   }
 
-  /** Makes the next deployment treat a recreated volume as the application's data: with its backup settings, and not as outdated. */
+  /**
+   * Updates the directory record so that the next deployment treats a recreated volume as the application's
+   * current data: the volume keeps the backup settings, and is no longer marked as outdated.
+   */
   async #register(name: string): Promise<void> {
     const { store, registers } = this.#options;
     const folders = store.folders(this.#application);

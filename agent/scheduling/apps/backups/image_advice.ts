@@ -1,27 +1,36 @@
-/** Compares the images of services with the images in a restore point, and tells the user how to continue. Without I/O. */
+/**
+ * Compares the images of services with the images in a restore point, and words the advice on how to
+ * continue. Performs no I/O.
+ */
 
 import { versionName } from "../../../storage/images/image_records.ts";
 import type { RunImage } from "../core/image_versions.ts";
 
-/** Number of hexadecimal digits by which messages name a digest. */
+/** Number of hexadecimal digits of an image digest that messages show. */
 const SHORT_DIGEST = 12;
 
-/** Reports whether a service has the image that a restore point records for it. A new or renamed service can have any recorded image. */
+/**
+ * Returns whether a service has the image that a restore point records for it. For a new or renamed service,
+ * any of the recorded images matches.
+ */
 export function isRecorded(image: RunImage, recorded: readonly RunImage[]): boolean {
   const own = recorded.filter(({ service }) => service === image.service);
   return (own.length > 0 ? own : recorded).some(({ imageRef, digest }) =>
-    // The digest is unknown until a service has started.
+    // Compare by image name if a digest is missing. The digest is unknown until a service has started.
     digest === "" || image.digest === "" ? imageRef === image.imageRef : digest === image.digest
   );
 }
 
-/** The images of a restore point, and the present images that differ from them. */
+/** The images that a restore point records, and the current images that differ from them. */
 export interface ImageDifference {
   recorded: readonly RunImage[];
   differing: readonly RunImage[];
 }
 
-/** Returns the lines about services that stay stopped. `revision` is the number of a revision with the recorded images. */
+/**
+ * Returns the advice for services that stay stopped after a restore. `revision` is the number of a revision
+ * that has the recorded images, if there is one.
+ */
 export function stoppedAdvice(
   application: string,
   { recorded, differing, revision }: ImageDifference & { revision?: bigint },
@@ -45,7 +54,10 @@ export function stoppedAdvice(
   return [...reasons, ...ways, `To run the present version on the restored data: hypercore start ${names}`];
 }
 
-/** Returns the lines for an application that is down. `differing` are images that it had until it was removed. */
+/**
+ * Returns the advice after restoring an application that is down. `differing` lists the images that the
+ * application had when it was removed and that the restore point does not record.
+ */
 export function downAdvice(application: string, { recorded, differing }: ImageDifference): string[] {
   const earlier = recorded.filter(({ service }) => differing.some((each) => each.service === service));
   const lines = earlier.map((image) => {

@@ -31,7 +31,10 @@ export interface AppBackupsOptions extends AppRestoresOptions {
   volumes: Pick<NodeVolumes, "restores">;
 }
 
-/** The backups of applications. All methods throw `not-found` for an application of which the cluster knows nothing. */
+/**
+ * Creates, lists and restores the backups of applications. All methods throw `not-found` for an unknown
+ * application.
+ */
 export class AppBackups {
   readonly #options: AppBackupsOptions;
   readonly #restores: AppRestores;
@@ -41,7 +44,10 @@ export class AppBackups {
     this.#restores = new AppRestores(options);
   }
 
-  /** See {@linkcode Backups.isOnlyOffsite}. */
+  /**
+   * Whether backups exist only on the offsite target, as on a single machine. See {@linkcode
+   * Backups.isOnlyOffsite}.
+   */
   get isOnlyOffsite(): boolean {
     return this.#options.backups.isOnlyOffsite;
   }
@@ -50,7 +56,10 @@ export class AppBackups {
     return this.#options.backupRecords.hasOffsiteTarget;
   }
 
-  /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
+  /**
+   * Backs up an application now. Returns the new restore point with the names of its volumes, and the host
+   * directories that the application mounts but that backups do not include.
+   */
   async backUp(
     name: string,
     signal: AbortSignal,
@@ -66,7 +75,8 @@ export class AppBackups {
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
     });
-    // The holders have written where the backups are, which the next command may ask this node.
+    // Fetch the records in which the volumes' primaries noted where the backups are, because the user's next
+    // command may ask this node for them.
     const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
     await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
     return {
@@ -83,21 +93,26 @@ export class AppBackups {
     return await this.#options.restorePoints.list(name, source);
   }
 
-  /** See {@linkcode AppRestores.restore}. */
+  /** Restores an application from a restore point. See {@linkcode AppRestores.restore}. */
   async restore(name: string, request: RestoreRequest): Promise<AppRestore> {
     this.#requireKnown(name);
     const restored = await this.#restores.restore(name, request);
     return { ...restored, unchanged: [...restored.unchanged, ...this.#folders(name)] };
   }
 
-  /** See `ListAppBackupsResponse.covered_folders`. */
+  /**
+   * Returns the path of each managed directory, by volume name. See `ListAppBackupsResponse.covered_folders`.
+   */
   coveredFolders(name: string): Record<string, string> {
     return Object.fromEntries(
       this.#options.store.folders(name).volumes.map(({ volume, path }) => [volume, path]),
     );
   }
 
-  /** Ends the announcements of restores. Returns the names of the volumes that had one. */
+  /**
+   * Clears the notices that an application's volumes were restored from a backup. Returns the names of the
+   * volumes that had such a notice.
+   */
   async acknowledge(name: string): Promise<string[]> {
     const { inventory, registers, volumes } = this.#options;
     this.#requireKnown(name);

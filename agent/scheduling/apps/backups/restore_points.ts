@@ -14,7 +14,7 @@ import type { RunImage } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "./data_images.ts";
 
-/** What to do about an unreachable node. */
+/** Advice for error messages about an unreachable node. */
 export const WAY_OUT = `bring it back, or if it is gone for good, ${adviseNodeLost()}`;
 
 export interface RestorePointsOptions {
@@ -33,33 +33,43 @@ export interface RestorePointsOptions {
 /** A time to which an application can be restored. */
 export interface AppRestorePoint {
   atMs: number;
-  /** They may have been deleted since, and other volumes may have their names. */
+  /**
+   * The volumes in the restore point. They may have been deleted since, and other volumes may now have their
+   * names.
+   */
   volumes: { id: string; name: string }[];
-  /** Ids of further volumes that were backed up with these, but are not in the application's inventory. */
+  /**
+   * Ids of other volumes that were backed up at the same time, but are not in the application's inventory.
+   */
   missingIds: string[];
   /** Names of the nodes that store the backups. */
   nodes: string[];
-  /** Whether it cannot be restored, because a disk has damaged a backup. */
+  /** Whether the restore point is unusable, because one of its backups was damaged on disk. */
   isLost?: boolean;
   hasImages: boolean;
-  /** Returns the contexts that the backups record, by volume id. */
+  /** Returns the metadata (node and images) that each volume's backup records, by volume id. */
   readContexts(): Promise<ReadonlyMap<string, BackupContext>>;
 }
 
 /** The restore points of an application, oldest first. */
 export interface ListedRestorePoints {
   restorePoints: AppRestorePoint[];
-  /** A sentence for each volume of which no backup can be reached. */
+  /** A message for each volume whose backups are all unreachable. */
   unreachable: string[];
 }
 
-/** Whether restore points come from the offsite target, or else from the nodes. */
+/**
+ * Where to read restore points from: the offsite target if `isOffsite` is set, otherwise the cluster's nodes.
+ */
 export interface Source {
   isOffsite: boolean;
   signal: AbortSignal;
 }
 
-/** Decides what the restore points of applications consist of, and finds them. An application need not be deployed. */
+/**
+ * Decides which volumes belong in an application's restore points, and finds the existing restore points.
+ * Also works for applications that are not deployed.
+ */
 export class RestorePoints {
   readonly #options: RestorePointsOptions;
 
@@ -67,7 +77,10 @@ export class RestorePoints {
     this.#options = options;
   }
 
-  /** Returns the volumes that a restore point gets now: the volumes of the services or, while the application is down, all that are not set aside. */
+  /**
+   * Returns the volumes that a new restore point would contain: the volumes that the services use or, while
+   * the application is down, all of its volumes that are not set aside.
+   */
   currentVolumes(application: string): UsedVolume[] {
     const { store, appVolumes, inventory, volumeRecords } = this.#options;
     if (store.record(application) !== undefined) return appVolumes.used(application);
@@ -76,7 +89,10 @@ export class RestorePoints {
       .flatMap(({ id }) => holders.filter((holder) => holder.id === id));
   }
 
-  /** Returns the context that a backup records for each of these volumes of this node, by name. */
+  /**
+   * Returns the metadata (node, applications and images) to store with a backup of each of these local
+   * volumes, by volume name.
+   */
   contextsOf(volumes: readonly string[]): Map<string, BackupContext> {
     const { nodeId, manager, dataImages } = this.#options;
     const applicationsOf = (volume: string) =>
@@ -99,7 +115,8 @@ export class RestorePoints {
     if (!isOffsite) return await this.#onNodes(application, signal);
     const { appVolumes, inventory, offsite } = this.#options;
     const used = appVolumes.used(application);
-    // The inventory lacks a deleted volume that has only offsite backups, so names count.
+    // Match volumes by name, because the inventory does not list a deleted volume that has only offsite
+    // backups.
     const isListed = inventory.listsName(application);
     const isOwn = ({ name }: { name: string }) =>
       used.some((each) => each.name === name) || (isListed(name) && setAsideFrom(name) === undefined);
@@ -138,7 +155,8 @@ export class RestorePoints {
         .map((each) => [each.atMs, each]),
     );
     const byTime = Map.groupBy(histories.flatMap(({ backups }) => backups), ({ atMs }) => atMs);
-    // While an application is down, the backups of an external volume alone are not its restore points.
+    // While an application is down, a backup that contains only external volumes does not count as one of the
+    // application's restore points.
     const ownIds = histories.filter(({ isOwned, state }) => isOwned || state === "used").map(({ id }) => id);
     const isOwn = ({ atMs }: { atMs: number }) =>
       byTime.get(atMs)!.some(({ id, required }) => ownIds.includes(id) || required !== undefined);
@@ -157,7 +175,8 @@ export class RestorePoints {
         readContexts: () => Promise.resolve(contexts),
       };
     });
-    // The backups of a volume that the services no longer use must not block the restore of the others.
+    // Unreachable backups of a volume that the services no longer use must not block the restore of the other
+    // volumes.
     const needed = histories.filter(({ name }) =>
       requiredIds.length === 0 || histories.some((each) => each.name === name && each.state === "used")
     );
@@ -186,7 +205,10 @@ export class RestorePoints {
     );
   }
 
-  /** Returns a sentence if the backups of a volume are on nodes that have not answered. */
+  /**
+   * Returns a message that names the unreachable nodes that store a volume's backups, or an empty list if no
+   * node is known to store any.
+   */
   #unreachable({ id, name }: { id: string; name: string }): string[] {
     const places = this.#options.backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(
       " and ",
@@ -196,13 +218,19 @@ export class RestorePoints {
   }
 }
 
-/** Returns the images of an application in the contexts of a restore point; none if it records no images. */
+/**
+ * Returns the images that the metadata of a restore point records for an application, or an empty list if it
+ * records none.
+ */
 export function recordedImages(application: string, contexts: Iterable<BackupContext>): RunImage[] {
   return [...contexts].flatMap(({ applications }) => applications).find(({ name }) => name === application)
     ?.images ?? [];
 }
 
-/** Returns the volumes without which a restore point is incomplete: the volumes with periodic backups, or all if none has them. */
+/**
+ * Returns the volumes that a complete restore point must contain: the volumes with periodic backups, or all
+ * volumes if none has periodic backups.
+ */
 function requiredOf(volumes: readonly UsedVolume[]): readonly UsedVolume[] {
   const planned = volumes.filter(({ plan }) => plan !== undefined);
   return planned.length > 0 ? planned : volumes;

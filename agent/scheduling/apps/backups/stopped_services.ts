@@ -11,7 +11,10 @@ import type { Suspensions } from "../suspensions.ts";
 import type { DataImages, ReplicaImage } from "./data_images.ts";
 import { WAY_OUT } from "./restore_points.ts";
 
-/** How long a restore waits for replicas that are starting, and for the cluster to record their stop, in milliseconds. */
+/**
+ * How long a restore waits for starting replicas to stop, and for the cluster to record that they have
+ * stopped, in milliseconds.
+ */
 const SETTLE_MS = 60_000;
 
 export interface StoppedServicesOptions extends OnBehalf {
@@ -26,8 +29,9 @@ export interface StoppedServicesOptions extends OnBehalf {
 }
 
 /**
- * Stops the services whose images differ from the images in a restore point, before any data is replaced. They are stopped as by
- * `hypercore stop`, so no restart of an agent and no failover starts them. The caller holds the application's lock.
+ * Before a restore replaces any data, stops the services whose images differ from those in the restore point.
+ * This works like `hypercore stop`, so neither an agent restart nor a failover starts them again. The caller
+ * must hold the application's lock.
  */
 export class StoppedServices {
   readonly #application: string;
@@ -41,7 +45,10 @@ export class StoppedServices {
     this.#options = options;
   }
 
-  /** Returns the image of each service that stays stopped. A completed service counts too, because `up` and `start` run it again. */
+  /**
+   * Returns the image of each service that stays stopped after the restore. Includes completed services,
+   * because `up` and `start` would run them again.
+   */
   images(): RunImage[] {
     const lasting = this.#differing().filter(({ isDesired }) => isDesired);
     return [...new Map(lasting.map((replica) => [replica.service, replica])).values()];
@@ -58,7 +65,10 @@ export class StoppedServices {
     throw refusal(this.#options.action, "unavailable", reason);
   }
 
-  /** Stops the replicas. Throws like {@linkcode check}, and `unavailable` if one could still start. */
+  /**
+   * Stops the replicas whose images differ. Throws the errors of {@linkcode check}, and `unavailable` if a
+   * replica has not stopped in time.
+   */
   async stop(signal: AbortSignal): Promise<void> {
     const { suspensions, dataImages, watcher, recorded, action, by } = this.#options;
     let endMs: number | undefined;
@@ -84,7 +94,7 @@ export class StoppedServices {
     this.#undoNote = await dataImages.noteRestore(this.#application, recorded);
   }
 
-  /** Starts the replicas again after a restore that has replaced no data. */
+  /** Restarts the stopped replicas after a restore that failed before it replaced any data. */
   async undo(): Promise<void> {
     const { core, suspensions, by } = this.#options;
     const { signal } = new AbortController();
@@ -100,18 +110,22 @@ export class StoppedServices {
     return recorded.length === 0 ? [] : dataImages.differing(this.#application, recorded);
   }
 
-  /** Reports whether a replica neither runs nor starts by itself. */
+  /** Returns whether a replica is not running and will not be started automatically. */
   #isIdle(replica: ReplicaImage): boolean {
     const { store, core } = this.#options;
     const { id, instance, isDesired } = replica;
-    // Without that record, the controller would start the replica after a failed update, or after the loss of its node.
+    // Unless the rollout record lists the replica as stopped, the controller would start it after a failed
+    // update or after the loss of its node.
     const isRecorded = store.rollout(this.#application)?.value.suspendedIds.includes(id) === true;
     if (instance === undefined) return isRecorded || this.#hasCompleted(replica) || !this.#serves();
     if (instance.workload.status !== "stopped") return hasEnded(instance.workload);
     return isRecorded || !isDesired || !core.hasMajority || !this.#serves();
   }
 
-  /** Reports whether the controller keeps replicas running. It does not after a failed first rollout. */
+  /**
+   * Returns whether the application has a serving revision, whose replicas the controller keeps running.
+   * False after a failed first rollout.
+   */
   #serves(): boolean {
     return Boolean(this.#options.store.rollout(this.#application)?.value.serving);
   }

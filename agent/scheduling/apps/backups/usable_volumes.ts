@@ -1,4 +1,4 @@
-/** What a backup or restore requires of an application's volumes. */
+/** Inputs for the checks that run on an application's volumes before a backup or restore. */
 
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
@@ -21,7 +21,10 @@ interface Check {
   registers: Pick<Registers, "records">;
 }
 
-/** Throws unless it is certain that each volume is on one reachable node, and that the application's current data is not in Docker. */
+/**
+ * Throws unless each volume is known to be on exactly one reachable node, and the application's current data
+ * is in the volumes rather than in Docker.
+ */
 export function requireUsable(
   volumes: readonly VolumeHolder[],
   { application, action, store, core, registers }: Check,
@@ -52,7 +55,10 @@ export function requireUsable(
   }
 }
 
-/** Throws `precondition` if a workload of another owner would go back in time with one of the volumes of these names. */
+/**
+ * Throws `precondition` if a workload outside the application uses one of these volumes, because a restore
+ * would also revert that workload's data.
+ */
 export function requireNoSharers(
   volumes: readonly string[],
   { application, action, core, registers }: Check,
@@ -80,7 +86,10 @@ export function requireNoSharers(
   }
 }
 
-/** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */
+/**
+ * Reads the volumes' registers from their voters, so that this node does not show stale values while it waits
+ * for the replicated records.
+ */
 export function readRegisters(
   volumes: readonly { id: string }[],
   registers: Pick<Registers, "records" | "read">,
