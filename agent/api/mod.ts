@@ -1,8 +1,9 @@
 /**
- * The two ports of the API, and who may call what: TLS, tokens, roles, scopes, limits and the audit log.
- * A call passes listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the service of a feature.
- * The features declare their services and rules themselves, see agent/rpc/access.ts; http/ has the plain HTTP API, and dashboard/
- * the pages for browsers, which use the API like any client.
+ * The two ports of the API, and who may call what: TLS, tokens, roles, scopes, limits and the audit log. A
+ * call passes through listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the
+ * service of a feature. Each feature declares its own services and access rules; see agent/rpc/access.ts.
+ * http/ has the plain HTTP API. dashboard/ has the browser application, which uses the API like any other
+ * client.
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
@@ -34,12 +35,15 @@ import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certifica
 import { lockToken } from "./token.ts";
 import { ApiTokens, openTokens, type Tokens } from "./tokens/mod.ts";
 
-/** Opens the audit log. It comes first, because other wings write to it until they close. */
+/**
+ * Opens the audit log. It is opened first and closed last, because the other subsystems write to it until
+ * they close.
+ */
 export async function openAudit({ config, stack, log }: NodeContext): Promise<AuditLog> {
   return stack.use(await AuditLog.open(config.dataDir, { log }));
 }
 
-/** Opens the tokens of clients, and the service that reads the audit logs of all nodes. */
+/** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
   { config: { nodeName }, stack }: NodeContext,
   { cluster: { core, view, network, records }, audit }: { cluster: ClusterWing; audit: AuditLog },
@@ -48,7 +52,7 @@ export function openAccess(
   return stack.add(openTokens(records));
 }
 
-/** Serves the calls of other nodes. All features must be open. */
+/** Starts serving calls from other nodes. All features must have been opened before. */
 export function servePeers(
   { stack: { features } }: NodeContext,
   { cluster: { network, members }, audit }: { cluster: ClusterWing; audit: Audit },
@@ -61,28 +65,37 @@ export function servePeers(
 }
 
 export interface ApiOptions {
-  /** Token of the data directory; undefined if the API requires no authentication. */
+  /**
+   * The local API token, which is stored in the data directory. Undefined if the API requires no
+   * authentication.
+   */
   token: string | undefined;
   tokens: Tokens;
   cluster: Cluster;
-  /** Answers the plain HTTP API. */
+  /** The scheduling subsystem, which handles the requests of the plain HTTP API. */
   scheduling: Pick<SchedulingWing, "forwarding" | "apps">;
   audit: Audit;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
-  /** Tells whenever the machine's addresses may have changed. `listen` returns a function that removes the listener. */
+  /**
+   * Notifies listeners whenever the machine's addresses may have changed. `listen` returns a function that
+   * removes the listener.
+   */
   addresses: { listen(listener: () => void): () => void };
-  /** Throws the reason if this node cannot accept workloads. */
+  /** Readiness check. Throws an Error with the reason if this node cannot accept workloads. */
   ready: () => Promise<void>;
   metrics: { text(): Promise<{ contentType: string; body: string }> };
 }
 
-/** The open ports of the API. Disposal ends all calls. */
+/** The open ports of the API. Disposing of this object cancels all calls. */
 export interface Api extends AsyncDisposable {
   apiAddress: HostPort;
   httpAddress: HostPort;
   /** Returns the pin of the self-signed certificate; undefined if the operator provides the certificate or there is no TLS. */
   pin(): Promise<string> | undefined;
-  /** Returns a one-time code with which a browser logs in as the calling client, and where it does. */
+  /**
+   * Returns a one-time code with which a browser can log in as the calling client, along with the dashboard's
+   * port and whether that port uses TLS.
+   */
   createLogin(context: HandlerContext): { code?: string; port: number; hasTls: boolean };
 }
 

@@ -1,22 +1,26 @@
-/** Interval at which the clients of open calls are authenticated again, milliseconds. */
+/** How often the credentials of open calls are checked again, in milliseconds. */
 export const RECHECK_MS = 1_000;
 
 /** A call in {@linkcode OpenCalls}. Dispose it when the call is over. */
 export interface OpenCall extends Disposable {
-  /** Aborts when the client has lost its access. */
+  /** Aborts when the client's token or browser session is no longer valid. */
   readonly ended: AbortSignal;
 }
 
 /**
- * Calls in progress, which end when their client loses its access. Each is authenticated again like a new call, so this covers every
- * cause: a token that expires or is removed, and a browser session that expires or is closed.
+ * Tracks the calls in progress, and aborts a call when the client loses access. Each call is periodically
+ * authenticated again like a new call. This detects every cause: a token that expires or is removed, and a
+ * browser session that expires or is closed.
  */
 export class OpenCalls {
-  /** By the name of the client. */
+  /** The open calls, by client name. */
   readonly #calls = new Map<string, Set<{ isValid: () => boolean; access: AbortController }>>();
   #timer: ReturnType<typeof setInterval> | undefined;
 
-  /** Adds a call of the client `name`. `isValid` reports whether its credentials are still accepted. */
+  /**
+   * Registers a call of the client `name`. `isValid` reports whether the client's credentials are still
+   * accepted.
+   */
   hold(name: string, isValid: () => boolean): OpenCall {
     const call = { isValid, access: new AbortController() };
     const calls = this.#calls.get(name) ?? new Set();
@@ -37,7 +41,9 @@ export class OpenCalls {
     return this.#calls.get(name)?.size ?? 0;
   }
 
-  /** Ends the calls whose credentials are no longer accepted, without waiting for the next interval. */
+  /**
+   * Aborts the calls whose credentials are no longer accepted, without waiting for the next periodic check.
+   */
   check(): void {
     for (const calls of this.#calls.values()) {
       for (const { isValid, access } of calls) {

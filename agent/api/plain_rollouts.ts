@@ -1,6 +1,7 @@
 /**
- * Answers calls in plain JSON to the methods that stream a rollout. Each becomes a call of the stream's own handler, so that roles,
- * scopes and the audit log cannot differ between the two.
+ * Lets clients call the methods that stream a rollout with plain JSON, and get a single response. Each such
+ * request is passed to the ordinary streaming handler, so that roles, scopes and the audit log apply in
+ * exactly the same way.
  */
 
 import { create, type DescMethod, fromJsonString, toJsonString } from "@bufbuild/protobuf";
@@ -22,13 +23,16 @@ import {
 import { codeName } from "../rpc/count_calls.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 
-/** HTTP status of a change that has begun, and failed. `curl --fail` fails on it, and `curl --retry` does not repeat it. */
+/**
+ * HTTP status for a rollout that started and then failed. This status makes `curl --fail` fail, and `curl
+ * --retry` does not retry it.
+ */
 export const ROLLOUT_FAILED = 422;
 
-/** What a stream has said. */
+/** Summary of the events of a rollout stream. */
 interface Report {
   result: RolloutResult;
-  /** Whether it had any event, so that something may have changed. */
+  /** Whether the stream delivered any event, which means that the application may have changed. */
   hasBegun: boolean;
   error?: ConnectError;
 }
@@ -38,14 +42,17 @@ export function isRollout({ methodKind, output }: DescMethod): boolean {
   return methodKind === "server_streaming" && output === RolloutEventSchema;
 }
 
-/** Calls the handler of a rollout with a request whose body is parsed JSON. Answers with a `RolloutResult` once the stream has ended. */
+/**
+ * Calls the streaming handler of a rollout with a request whose body is parsed JSON. Responds with a
+ * `RolloutResult` once the stream has finished.
+ */
 export async function answerRollout(
   handler: UniversalHandlerFn,
   request: UniversalServerRequest,
 ): Promise<UniversalServerResponse> {
   const stream = await handler(streamingRequest(request));
   const report = await readStream(stream.body!);
-  // curl shows no headers.
+  // Copies the warning from the header into the body, because curl does not show headers by default.
   const warning = stream.header?.get(WARNING_HEADER);
   if (warning) report.result.outcome?.warnings.push(warning);
   const { status, ...error } = verdictOf(report);
@@ -88,6 +95,7 @@ function verdictOf({ result, hasBegun, error }: Report): { status: number; code:
   const code = codeName(error.code);
   if (!hasBegun) return { status, code, message: error.rawMessage };
   const message = `${error.rawMessage}. The change has begun, and may continue; see AppService/List`;
-  // Neither a status that says that nothing has changed, nor one that clients retry: a second rollback would undo the first.
+  // The status must not suggest that nothing has changed, and must not be one that clients retry, because a
+  // second rollback would undo the first.
   return { status: ROLLOUT_FAILED, code, message };
 }

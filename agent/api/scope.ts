@@ -18,7 +18,7 @@ import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;
 
-/** What a scope looks up in the cluster. */
+/** The cluster data that is needed to check whether an object is in a token's scope. */
 export interface ScopeView extends Pick<ClusterView, "find"> {
   apps: Pick<AppStore, "names" | "releases" | "folders" | "allFolders">;
 }
@@ -137,8 +137,9 @@ class TokenScope implements Scope {
   }
 
   /**
-   * Reports whether a name such as `shop_billing_key` is that of the application `shop-billing` outside the scope, because that uses it
-   * and `shop` does not. The project `shop_billing` of Docker brings such names along.
+   * Reports whether a resource name that looks in scope really belongs to an application outside the scope.
+   * For example, `shop_billing_key` belongs to `shop-billing` if that application uses the name and `shop`
+   * does not. Such names arise when a Docker project named `shop_billing` is migrated.
    */
   #isNeighbors(name: string): boolean {
     const { apps } = this.#view;
@@ -158,7 +159,10 @@ class TokenScope implements Scope {
   }
 }
 
-/** Like {@linkcode ownerByName}. What was set aside of the volume `shop`, as `shop-TIME`, still belongs to `shop`. */
+/**
+ * Like {@linkcode ownerByName}, but ignores the timestamp suffix of a volume that was set aside, so
+ * `shop-TIME` still belongs to `shop`.
+ */
 function ownerOf(name: string): string {
   return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));
 }
@@ -177,20 +181,23 @@ function only(what: string, granted: readonly string[], flag: string): string {
 }
 
 /**
- * Returns the name that determines whether a workload is in a scope: the name of its application or, if it belongs to none, its own
- * name.
+ * Returns the name that determines whether a workload is in a scope: the name of the owning application, or
+ * the workload's name if there is no such application.
  */
 function nameOf(request: VmSpawnRequest | undefined): string | undefined {
   return request && (owningApplication(request) ?? request.name);
 }
 
 /**
- * Maximum number of names in a token's scope, of its domains, of its ports or ranges, and of its image patterns. A request beyond the limit gets
- * `invalid_argument`.
+ * Maximum number of entries in each list of a token: scope names, domains, ports or port ranges, and image
+ * patterns. A request beyond the limit gets `invalid_argument`.
  */
 export const MAX_GRANTS = 64;
 
-/** Reports whether a text can be a scope: up to {@linkcode MAX_GRANTS} of `NAME` and `NAME-*`, separated by commas. */
+/**
+ * Reports whether a text is a valid scope: up to {@linkcode MAX_GRANTS} patterns of the form `NAME` or
+ * `NAME-*`, separated by commas.
+ */
 export function isScope(text: string): boolean {
   const patterns = text.split(",");
   return patterns.length <= MAX_GRANTS && patterns.every((each) => isWorkloadName(each.replace(/-\*$/, "")));
@@ -215,12 +222,18 @@ export function parseGrants({ domains = [], ports = [], images = [] }: Partial<G
   };
 }
 
-/** Reports whether a domain, as `parseDomain` returns it, is granted itself, by a wildcard, or with or without `www.`. */
+/**
+ * Reports whether a token may use a domain, which must be normalized by `parseDomain`. A grant matches
+ * exactly, by wildcard, or if it differs only by the prefix `www.`.
+ */
 function grantsDomain({ domains }: Grants, domain: string): boolean {
   return domains.some((each) => coversDomain(each, domain) || withoutWww(each) === withoutWww(domain));
 }
 
-/** Reports whether a host port is granted. 80 and 443 never are, even within a range, because all sites need them. */
+/**
+ * Reports whether a token may use a host port exclusively. Ports 80 and 443 are never granted, even within a
+ * range, because all sites share them.
+ */
 function grantsPort({ ports }: Grants, port: number): boolean {
   return !isWebPort(port) && ports.map(rangeOf).some(([first, last]) => port >= first && port <= last);
 }
@@ -247,7 +260,10 @@ function rangeOf(text: string): [first: number, last: number] {
   return [first, last];
 }
 
-/** The registry has no wildcard, so that the token's owner cannot choose the servers that nodes call. */
+/**
+ * Validates a pattern of the images that a token may run. The registry part must not contain a wildcard, so
+ * that the token's owner cannot make nodes contact arbitrary servers.
+ */
 function parseImagePattern(text: string): string {
   if (text.startsWith("**") || /^(?=[^/]*\*)[^/]*[.:A-Z[][^/]*\//.test(text)) {
     throw new Error("its registry must be named without *");

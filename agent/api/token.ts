@@ -24,8 +24,9 @@ export async function loadToken(dataDir: string): Promise<string> {
 }
 
 /**
- * Locks the token file until the result is disposed; undefined if there is no such file. This tells commands that the API's port is the
- * agent's: at other times, any local user could listen there to get the token.
+ * Locks the token file until the result is disposed. Returns undefined if the file does not exist. The lock
+ * tells CLI commands that the agent is the process listening on the API port. While the agent is not running,
+ * any local user could listen on that port to steal the token.
  */
 export async function lockToken(dataDir: string): Promise<Disposable | undefined> {
   using stack = new DisposableStack();
@@ -56,7 +57,7 @@ async function readToken(path: string): Promise<string | undefined> {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;
   }
-  // A disk that lost the content leaves no bytes, or zeros.
+  // A file that is empty or all zeros has lost its content in a crash, so it is deleted and recreated.
   if (/^\0*$/.test(text)) return void await Deno.remove(path);
   if (!TOKEN.test(text)) {
     throw new Error("it does not hold 16 to 512 printable characters; delete it to get a new token");

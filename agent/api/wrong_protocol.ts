@@ -3,14 +3,15 @@ import { callName } from "../rpc/access.ts";
 import { isRollout } from "./plain_rollouts.ts";
 
 /**
- * Returns why a method cannot be called with a request's content type and major version of HTTP, and what to call instead; undefined if it
- * can. The Connect library answers such requests with a status and no body. `instead` is that of the method's `MethodRule`.
+ * Checks whether a method can be called with a request's content type and major HTTP version. If not, returns
+ * an error that says what to do instead; otherwise undefined. The Connect library would reject such a request
+ * with a bare status and no explanation. `instead` comes from the method's `MethodRule`.
  */
 export function wrongProtocol(
   method: DescMethod,
   { httpVersion, isSupported, instead }: {
     httpVersion: number;
-    /** Whether the library accepts the content type for this method. */
+    /** Whether the Connect library accepts the request's content type for this method. */
     isSupported: boolean;
     instead?: string;
   },

@@ -10,7 +10,10 @@ import { type ApiHandler, apiHandler, type ApiHandlerOptions } from "../handler.
 /** An audit log that discards all entries. */
 export const NO_AUDIT: Audit = { record() {}, refused() {} };
 
-/** Returns a handler of the API port that serves some methods of services to every valid token, on a node without troubles. */
+/**
+ * Returns an API handler for tests, which serves the given methods to every valid token and behaves like a
+ * healthy node.
+ */
 export function testHandler(
   services: (serve: <S extends DescService>(service: S, methods: Partial<ServiceImpl<S>>) => void) => void,
   { guard = { hosts: new Set() }, shutdown = new AbortController().signal }: Partial<

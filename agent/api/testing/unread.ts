@@ -46,7 +46,7 @@ export class UnreadClient implements Disposable {
     while (bytes.length > 0) bytes = bytes.subarray(await this.#conn.write(bytes));
   }
 
-  /** Reads up to `bytes` bytes; undefined at the end or after a reset. */
+  /** Reads up to `bytes` bytes. Returns undefined if the connection was closed or reset. */
   async read(bytes: number): Promise<Uint8Array | undefined> {
     const into = new Uint8Array(bytes);
     const length = await this.#conn.read(into).catch(() => null);
@@ -81,7 +81,7 @@ export class UnreadClient implements Disposable {
       ...type && { "content-type": type },
       ...token && { authorization: `Bearer ${token}` },
     };
-    // Literals without indexing (RFC 7541, section 6.2.2).
+    // Encodes the headers as HPACK literals without indexing (RFC 7541, section 6.2.2).
     const block = Object.entries(fields).flatMap(([name, value]) => [
       Buffer.from([0, name.length]),
       Buffer.from(name),
@@ -101,7 +101,7 @@ export class UnreadClient implements Disposable {
     await this.write(frame(WINDOW_UPDATE, increment, { stream }));
   }
 
-  /** Reads the next frame; undefined at the end. */
+  /** Reads the next HTTP/2 frame. Returns undefined if the connection was closed. */
   async frame(): Promise<Frame | undefined> {
     for (;;) {
       const { length } = this.#received;

@@ -21,16 +21,19 @@ export interface ApiSessionOptions extends Http2LinkOptions {
   pin?: string;
   /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
   ca?: string;
-  /** Opens the TCP connection below TLS, for example through a proxy; a direct one by default. */
+  /**
+   * Opens the TCP connection below TLS, for example through a proxy. By default, the connection is direct.
+   */
   tunnel?: () => Promise<net.Socket>;
   /** Opens a connection; {@linkcode dialApi} by default. */
   dial?: () => Promise<Duplex>;
 }
 
 /**
- * A client's HTTP/2 connection to an API server. If its key is pinned, a certificate with another key is accepted if the system
- * trusts it, because an operator may have replaced the self-signed one. No request is sent before the certificate is verified.
- * Replaces connect-node's session manager; see {@linkcode Http2Link}.
+ * A client's HTTP/2 connection to an API server. Even if the server's key is pinned, a certificate with
+ * another key is accepted if the system trusts it, because an operator may have replaced the self-signed
+ * certificate. No request is sent before the certificate is verified. Replaces connect-node's session
+ * manager; see {@linkcode Http2Link}.
  */
 export class ApiSession {
   readonly authority: string;
@@ -56,14 +59,14 @@ export class ApiSession {
 
   /** Closes the connection; calls in flight fail. */
   close(): void {
-    void this.#link?.then((link) => link.destroy(), () => {}); // the calls have got the error
+    void this.#link?.then((link) => link.destroy(), () => {}); // a connection error was already reported to the calls
   }
 
   async #connected(): Promise<Http2Link> {
     const before = this.#link;
-    const current = await before?.catch(() => undefined); // the calls have got the error
+    const current = await before?.catch(() => undefined); // a connection error was already reported to the calls
     if (current?.isOpen) return current;
-    // Otherwise a concurrent call has connected again.
+    // Reconnects, unless a concurrent call has already done so.
     if (this.#link === before) this.#link = this.#connect();
     return await this.#link!;
   }
@@ -74,7 +77,10 @@ export class ApiSession {
   }
 }
 
-/** Opens a connection for HTTP/2 to an API server, and verifies its certificate if it has TLS. Throws an Error with the reason. */
+/**
+ * Opens a connection for HTTP/2 to an API server, and verifies the server's certificate if the URL uses TLS.
+ * Throws an Error with the reason on failure.
+ */
 export async function dialApi(
   url: URL,
   { pin, ca, tunnel }: Pick<ApiSessionOptions, "pin" | "ca" | "tunnel">,
@@ -120,7 +126,10 @@ async function openTls(
   return await opened(socket, "secureConnect");
 }
 
-/** Waits for a socket's `event`. Its listener for errors stays: one that the session no longer handles would end the process. */
+/**
+ * Waits for a socket to emit `event`. The error listener stays attached afterwards, because an unhandled
+ * socket error would crash the process.
+ */
 export function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
   const { promise, resolve, reject } = Promise.withResolvers<S>();
   const timer = setTimeout(() => socket.destroy(new Error("it did not respond in time")), CONNECT_MS);

@@ -12,7 +12,7 @@ import { API_CERT_FILE, pinOf } from "./key_pin.ts";
 
 const API_KEY_FILE = "api-key.pem";
 const YEAR_MS = 365 * 86_400_000;
-/** Validity of a certificate, milliseconds. */
+/** Validity period of the self-signed certificate, in milliseconds. */
 const VALIDITY_MS = 10 * YEAR_MS;
 /** Host name and addresses with which clients on this node connect to the API. */
 const LOCAL_NAMES = ["localhost", "127.0.0.1", "::1"];
@@ -84,7 +84,7 @@ async function readCertificate(path: string): Promise<X509Certificate | undefine
   try {
     return new X509Certificate(await Deno.readTextFile(path));
   } catch {
-    return undefined; // a missing or damaged certificate is replaced; only its key must stay
+    return undefined; // a missing or damaged certificate is recreated; only the key must stay the same
   }
 }
 
@@ -100,7 +100,8 @@ async function makeCertificateFile(
     makeCertificate({
       key: new Uint8Array(der),
       names,
-      // The clock of this node or of a client may be wrong by years.
+      // The validity period is very wide, because the clock of this node or of a client may be wrong by
+      // years.
       notBefore: new Date(NOT_BEFORE_MS),
       notAfter: new Date(Math.max(nowMs, EARLIEST_NOW_MS) + VALIDITY_MS),
     }),
@@ -129,7 +130,7 @@ export class ApiKey {
       return await this.#put({ replaces: NO_VERSION });
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
-      return await this.get(); // another member was faster
+      return await this.get(); // another member has created the key concurrently
     }
   }
 

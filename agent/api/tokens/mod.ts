@@ -1,7 +1,7 @@
 /**
- * Named API tokens, each with a role and optionally a scope.
- * They are records, so every node accepts them; token_text.ts has their format.
- * The token in a node's data directory is in ../token.ts.
+ * Named API tokens, each with a role and optionally a scope. Tokens are stored as cluster records, so every
+ * node accepts them. token_text.ts defines the token format. The local token in a node's data directory is
+ * handled in ../token.ts.
  */
 
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
@@ -31,13 +31,13 @@ const RESERVED = ["local", "anyone"];
 /** Maximum lifetime of a token, in milliseconds. */
 export const MAX_TOKEN_TTL_MS = 10 * 365 * 86_400_000;
 
-/** The cluster's API tokens, and the key that they pin. */
+/** The cluster's API tokens, and the TLS key whose hash the tokens contain as a pin. */
 export interface Tokens extends Feature {
   tokens: ApiTokens;
   key: ApiKey;
 }
 
-/** Opens the API tokens and their service. */
+/** Opens the store of API tokens and the `TokenService`. */
 export function openTokens(records: RecordStore): Tokens {
   const tokens = new ApiTokens(records);
   const key = new ApiKey(records);
@@ -58,7 +58,8 @@ export function openTokens(records: RecordStore): Tokens {
       },
     })],
     recordKinds: {
-      // Stored as a hash, but the clients of a node send it their tokens.
+      // Only a hash of each token is stored, but a node can still learn tokens, because clients send them
+      // with each request.
       "api-token": ({ name, value }) => {
         const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
@@ -81,7 +82,7 @@ export interface NewToken extends Partial<Grants> {
   pin: string;
 }
 
-/** API tokens of the cluster. Their records contain only a hash of the secret. */
+/** API tokens of the cluster. A token's record contains only a hash of the secret. */
 export class ApiTokens {
   readonly #records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove" | "listen">;
   readonly #nowMs: () => number;
@@ -100,7 +101,8 @@ export class ApiTokens {
     const known = given && this.#read(given.name);
     if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
     const { name, role, scope, domains, ports, images } = known.token;
-    // A modified agent could otherwise make one token pass for another, such as the one that a revocation keeps.
+    // Requires the name inside the record to match the record's key. Otherwise a malicious agent could make
+    // one token impersonate another, such as the token that a node revocation keeps valid.
     if (name !== given!.name || RESERVED.includes(name)) return undefined;
     const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
     if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;
@@ -112,7 +114,10 @@ export class ApiTokens {
     return this.#records.listen(PREFIX, changed);
   }
 
-  /** Reports whether a token would be valid if a revoked node had not created it. */
+  /**
+   * Reports whether a token is quarantined: it would be valid, except that the node that created it has been
+   * revoked.
+   */
   readonly isSuspended = (text: string): boolean => {
     const given = parseToken(text);
     if (given === undefined || this.#records.get(PREFIX + given.name) !== undefined) return false;
@@ -156,7 +161,7 @@ export class ApiTokens {
     return this.#records.list(PREFIX).flatMap(({ key }) => this.#read(key.slice(PREFIX.length))?.token ?? []);
   }
 
-  /** Removes a token, also a suspended one. Throws `not-found`. */
+  /** Removes a token, even if it is quarantined. Throws `not-found`. */
   async remove(name: string): Promise<void> {
     if (!NAME.test(name) || this.#records.table.get(PREFIX + name)?.value === undefined) {
       throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": it does not exist`);

@@ -12,10 +12,10 @@ import { accountId, type CertificateRecords } from "./certificate_records.ts";
  */
 const MAX_PAUSE_MS = 600_000;
 
-/** Timeout for another node to create the ACME account, in milliseconds. */
+/** How long to wait for another node to create the ACME account, in milliseconds. */
 const OTHER_NODE_MS = 30_000;
 
-/** Types of the errors with which authorities refuse a key that is not that of an account. */
+/** ACME error types with which certificate authorities reject a key that does not belong to the account. */
 const WRONG_KEY = ["malformed", "unauthorized", "accountDoesNotExist"];
 
 export interface AccountsOptions {
@@ -47,11 +47,12 @@ export class Accounts {
   get pausedUntilMs(): number {
     const { certificateRecords, nowMs } = this.#options;
     const untilMs = Number(certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
-    // A much later time comes from a clock that was ahead.
+    // Ignores a pause that ends implausibly far in the future, because it was written by a node whose clock
+    // was ahead.
     return untilMs > nowMs() + 2 * MAX_PAUSE_MS ? 0 : untilMs;
   }
 
-  /** Returns the account. Creates it if there is none. */
+  /** Returns the cluster's ACME account, and creates it if necessary. */
   open(): Promise<Account> {
     return this.#opening ??= this.#open().finally(() => this.#opening = undefined);
   }
@@ -63,8 +64,9 @@ export class Accounts {
   }
 
   /**
-   * Replaces the key of the account. If the authority refuses the old key, creates another account and returns the reason: somebody else
-   * has replaced that key, or an earlier call was interrupted. Throws {@linkcode AcmeError}.
+   * Replaces the key of the ACME account. The authority rejects the old key if somebody else has replaced it,
+   * or if an earlier call was interrupted. In that case, creates a new account and returns the reason for the
+   * rejection. Throws {@linkcode AcmeError}.
    */
   async replaceKey(): Promise<{ account: string; refusal: string }> {
     const { config: { directory }, client, certificateRecords, replicate } = this.#options;

@@ -261,7 +261,8 @@ export async function changeDns(
     signal,
   });
   if (code === 0) return;
-  // Programs repeat the URL of a proxy that they cannot reach.
+  // Removes credentials from URLs in the output, because programs print the URL of a proxy that they cannot
+  // reach.
   const output = `${stderr}${stdout}`.replace(/:\/\/[^/@\s]*@/g, "://").trim().slice(-MAX_REASON_LENGTH);
   throw new AcmeError(`${program} ${action} exited with code ${code}: ${output}`, { type: "dnsCommand" });
 }

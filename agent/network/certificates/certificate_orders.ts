@@ -18,7 +18,7 @@ import { checkDomain, type DomainNetwork } from "./domain_check.ts";
 import { markOf } from "./proxy_certificates.ts";
 import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
 
-/** Maximum number of concurrent orders of a node. Further ones wait. */
+/** Maximum number of certificate orders that a node processes concurrently. Further orders wait. */
 export const MAX_ORDERS = 4;
 /** Delay before the next attempt if another node is processing the order, milliseconds. */
 const TAKEN_MS = 5_000;
@@ -28,8 +28,9 @@ const TAKEN_MS = 5_000;
  */
 const UNSTORED_MS = 600_000;
 /**
- * Retry delay if the stored one is impossible, because the clock of its node was ahead; milliseconds. Without any, nodes whose clocks
- * still differ would take turns until the authority's rate limit.
+ * Retry delay that replaces a stored retry time that is implausibly far in the future, in milliseconds. Such
+ * a time comes from a node whose clock was ahead. Without any delay, nodes whose clocks still differ would
+ * retry in turns until they hit the authority's rate limit.
  */
 export const MISDATED_MS = 900_000;
 /** Timeout of an attempt to order a certificate, milliseconds. */
@@ -40,8 +41,9 @@ const ORDER_MS = 1_800_000;
  */
 const MAX_SLEEP_MS = 10_000;
 /**
- * Delay of the check after orders have changed, milliseconds. After a partition, the removal of a completed order can arrive before the
- * new certificate, so that another one would be ordered.
+ * Delay between a change of the stored orders and the next check for due orders, in milliseconds. After a
+ * partition, the removal of a completed order can arrive before the new certificate, and an immediate check
+ * would order a duplicate.
  */
 const SETTLE_MS = 2_000;
 /** Maximum number of node addresses that an error message suggests for a domain's DNS records. */
@@ -51,7 +53,10 @@ export interface CertificateOrdersOptions {
   nodeId: string;
   nodeName: string;
   acme: AcmeConfig;
-  /** Whether the cluster has an authority. Otherwise only the nodes with the flag order certificates. */
+  /**
+   * Whether a certificate authority is configured for the whole cluster. If not, only nodes that were started
+   * with the ACME flag order certificates.
+   */
   hasCommonAuthority?: boolean;
   config: Pick<ClusterConfig, "quorum">;
   client: AcmeClient;
@@ -90,7 +95,10 @@ export class CertificateOrders implements Disposable {
   #siblings: ReadonlyMap<string, string> = new Map();
   /** Times at which certificate orders became due, by domain, milliseconds since the epoch. */
   readonly #dueSince = new Map<string, number>();
-  /** Impossible times of the next attempt, each with the one that applies instead, by domain. */
+  /**
+   * For each domain whose stored retry time is implausibly far in the future: the stored time, and the time
+   * that is used instead.
+   */
   readonly #misdated = new Map<string, { storedMs: number; dueMs: number }>();
   readonly #running = new Map<string, Promise<void>>();
   readonly #stopListening: () => void;
@@ -144,7 +152,10 @@ export class CertificateOrders implements Disposable {
     return certificate === undefined ? 0 : this.#renewals.of(certificate);
   }
 
-  /** Begins the due orders for which it is this node's turn. Resolves once all running orders have ended. */
+  /**
+   * Starts the certificate orders that are due and for which it is this node's turn. Resolves once all
+   * running orders have finished.
+   */
   async check(): Promise<void> {
     const { signal, recordSync, certificateRecords } = this.#options;
     if (signal.aborted) return;
@@ -199,7 +210,7 @@ export class CertificateOrders implements Disposable {
       }
       return dueMs - now;
     }
-    // The clock may have been set back.
+    // Caps the time at which the order became due, because the clock may have been set back.
     const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_MS);
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({
@@ -219,7 +230,11 @@ export class CertificateOrders implements Disposable {
     return MAX_SLEEP_MS;
   }
 
-  /** Returns when a failed order is repeated. A clock that is far ahead makes each renewal due, and the authority look expired. */
+  /**
+   * Returns when a failed order is retried, in milliseconds since the epoch. An implausibly late stored time
+   * is replaced. It comes from a node whose clock was far ahead, to which every renewal looks due and the
+   * authority's own certificate looks expired.
+   */
   #nextAttemptMs(domain: string, order: StoredOrder | undefined): number {
     const nowMs = this.#options.nowMs();
     const storedMs = Number(order?.nextAttemptMs ?? 0);
@@ -399,7 +414,10 @@ interface Orderer {
   hasDnsCommand: boolean;
 }
 
-/** Returns a node's rank for an attempt, from 0. Nodes with a program for DNS challenges come first, because the others may fail without it. */
+/**
+ * Returns a node's position in the order in which nodes try to order a certificate, starting at 0. Nodes that
+ * have a program for DNS challenges come first, because the order may fail without that program.
+ */
 export function orderRank(
   attempt: string,
   { self, others }: { self: Orderer; others: readonly Orderer[] },
@@ -446,8 +464,8 @@ export const RETRIES: Readonly<Record<FailureKind, { firstMs: number; factor: nu
 };
 
 /**
- * Delay per rank before a node begins a due order, in milliseconds. If the first-ranked node has not begun the order within this
- * time, the next one takes over.
+ * Delay per rank before a node begins a due certificate order, in milliseconds. If the first-ranked node has
+ * not begun the order within this time, the next node takes over.
  */
 export const TAKEOVER_MS = 30_000;
 /**
@@ -455,7 +473,10 @@ export const TAKEOVER_MS = 30_000;
  * gives the majority time to order first.
  */
 export const MINORITY_ORDER_MS = 600_000;
-/** Like {@linkcode MINORITY_ORDER_MS}, but before a renewal. */
+/**
+ * Additional delay before a node without a majority renews a certificate, in milliseconds. In a partition,
+ * this gives the majority time to renew first.
+ */
 export const MINORITY_RENEWAL_MS = 21_600_000;
 
 /**
@@ -470,8 +491,8 @@ export function retryDelay(
 }
 
 /**
- * Returns the delay before a node begins a due order, in milliseconds. It increases with the node's rank, and is longer without a
- * majority.
+ * Returns the delay before a node begins a due certificate order, in milliseconds. The delay increases with
+ * the node's rank, and is longer without a majority.
  */
 export function turnDelay(
   { rank, hasMajority, hasCertificate }: { rank: number; hasMajority: boolean; hasCertificate: boolean },

@@ -49,7 +49,10 @@ export class AccountKey {
     return { protected: header, payload: content, signature: signature.toString("base64url") };
   }
 
-  /** Returns the payload of a request that makes this key the successor of an account's key (RFC 8555 §7.3.5). */
+  /**
+   * Returns the payload of a key-change request, which replaces the key of `account` with this key (RFC 8555
+   * §7.3.5).
+   */
   succeed(account: { key: AccountKey; url: string }, url: string): SignedRequest {
     return this.sign({ account: account.url, oldKey: account.key.#jwk }, { url });
   }

@@ -6,7 +6,7 @@ import type { AccountKey, ExternalAccount } from "./account_key.ts";
 const REQUEST_MS = 30_000;
 /** Maximum number of attempts for a request whose nonce is rejected. The order then fails. */
 export const MAX_NONCE_ATTEMPTS = 8;
-/** Maximum size of a certificate authority's response, bytes. A larger one fails the order. */
+/** Maximum size of a certificate authority's response, in bytes. A larger response fails the order. */
 export const MAX_RESPONSE_BYTES = 262_144;
 /** Maximum number of unused nonces that are cached for later requests. */
 const MAX_NONCES = 16;
@@ -17,7 +17,7 @@ export interface AcmeClientOptions {
   /** URL of the certificate authority's ACME directory. */
   directory: string;
   fetch: (url: string, init: RequestInit) => Promise<Response>;
-  /** Milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   /** Aborts all requests. */
   signal: AbortSignal;
