@@ -20,7 +20,7 @@ import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 import { findSnapshot, removeSnapshot } from "./snapshot.ts";
 import { endTask } from "./task.ts";
 
-/** Default time between stop signal and SIGKILL, milliseconds. */
+/** Default time between the stop signal and SIGKILL, in milliseconds. */
 export const DEFAULT_GRACE_MS = 5_000;
 
 /**
@@ -77,7 +77,8 @@ export async function removeContainer(
       await context.ownDisks.release(id);
       if (keptName !== undefined) await keepDisk(context, id, { name: keptName, nowMs: Date.now() });
       else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
-        // The removal of the snapshot deals with the same errors, and deletes the image too.
+        // Delete the disk image now to free its space at once. Errors are ignored, because the removal of the
+        // snapshot handles the same errors and also deletes the image.
         await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
       }
       await removeSnapshot(context, id, signal);
@@ -100,8 +101,8 @@ export async function removeContainer(
 }
 
 /**
- * Releases the task, network and loop device of a container whose process has ended. Deleting the task also ends its shim
- * and completes its log. Record, snapshot and log are kept. Idempotent.
+ * Releases the task, network and loop device of a container whose process has exited. Deleting the task also
+ * stops the shim and completes the log. The container's record, snapshot and log are kept. Idempotent.
  */
 export async function retireContainer(
   context: EngineContext,
@@ -127,8 +128,8 @@ export async function retireContainer(
 }
 
 /**
- * Creates a container record for an orphaned task, because containerd can end only tasks with a record. Returns undefined if there
- * is no task.
+ * Creates a placeholder container record for an orphaned task, because containerd can stop only tasks that
+ * have a record. Returns undefined if there is no task.
  */
 async function standInFor(
   context: EngineContext,

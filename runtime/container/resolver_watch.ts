@@ -5,10 +5,16 @@ import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import type { EngineContext } from "./context.ts";
 import type { EngineRecord } from "./record.ts";
 
-/** Interval at which the host's resolv.conf is read, milliseconds. Its path can lead through links, so inotify would miss changes. */
+/**
+ * How often the host's resolv.conf is polled, in milliseconds. inotify would miss changes, because the path
+ * can lead through symbolic links.
+ */
 const POLL_MS = 3_000;
 
-/** Calls `renew` once, and after each change of the host's resolv.conf, until disposal. A failed call is repeated. */
+/**
+ * Calls `renew` once at the start and after each change of the host's resolv.conf, until the result is
+ * disposed. A failed call is retried.
+ */
 export function watchResolvers(
   renew: (host: HostResolvers, signal: AbortSignal) => Promise<void>,
   log: Log,
@@ -40,7 +46,10 @@ export function watchResolvers(
   };
 }
 
-/** Updates the resolv.conf of a container. One without a network gets a new file when it starts. */
+/**
+ * Updates the resolv.conf of a container. Skips a container that currently has no network, because its next
+ * start writes a new file.
+ */
 export async function renewResolvers(
   { network, specs, ownDisks }: Pick<EngineContext, "network" | "specs" | "ownDisks">,
   { id, record, host }: {

@@ -44,9 +44,9 @@ export interface RestartContainerOptions extends RestartOptions {
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
 
 /**
- * Restarts a container whose process has ended: creates a new task with the same writable layer. An intact
- * network is kept, otherwise a new one is created. After a failure the container has no task and an unchanged
- * layer, so the restart can be repeated.
+ * Restarts a container whose process has exited, by creating a new task with the same writable layer. An
+ * intact network is kept, otherwise a new one is created. After a failure the container has no task and an
+ * unchanged layer, so the restart can be retried.
  */
 export async function restartContainer(
   context: EngineContext,
@@ -168,7 +168,7 @@ class Restart {
     if (hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed ?? undefined);
     io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));
     this.#clearing = this.#clear(task, signal);
-    this.#clearing.catch(() => {}); // thrown by the step "task"
+    this.#clearing.catch(() => {}); // the step "task" awaits this promise and throws the error
     await folders.check(this.#spec, applicationByLabels(this.#container.labels));
     this.#runtime = await runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
   }
@@ -265,7 +265,8 @@ class Restart {
       ...this.#options.labels,
       ...recordLabels({ address, chainId, vm: storedVm(this.#runtime) }),
     };
-    // The previous machine may still use the files that the next one replaces.
+    // Wait until the previous virtual machine is gone, because it may still use files that the new one
+    // replaces.
     if (this.#runtime.vm) await this.#clearing;
     const spec = this.#namespace!.adapt(this.#spec, {
       labels: this.#container.labels,

@@ -12,13 +12,18 @@ import type { MountCalls } from "../userns/mount_calls.ts";
 import { endLostProcesses, type ProcessOwner } from "./lost_processes.ts";
 import { TASK_TIMEOUT_MS } from "./task.ts";
 
-/** Interval at which a failed check is repeated, and at which the runtime's program is examined for changes, milliseconds. */
+/**
+ * How often a failed check is retried, and how often the OCI runtime's executable is examined for changes, in
+ * milliseconds.
+ */
 const INTERVAL_MS = 5_000;
 
-/** Id of the container that {@linkcode ProbeContainer} runs; not a valid id of a workload. */
+/** Id of the container that {@linkcode ProbeContainer} runs. No workload can have this id. */
 export const PROBE_ID = "runtime_probe";
 
-/** Directories of the host that replace an image. The container runs the host's `true`. */
+/**
+ * Host directories that the probe container mounts instead of an image. The container runs the host's `true`.
+ */
 const SYSTEM_DIRS = ["/bin", "/lib", "/lib64", "/usr"];
 
 const PROBE_SPEC: ContainerSpec = {
@@ -37,30 +42,36 @@ const PROBE_SPEC: ContainerSpec = {
 };
 
 export interface RuntimeCheckOptions {
-  /** Returns the path of the default runtime. Throws if it or its shim is missing. */
+  /** Returns the path of the default OCI runtime. Throws if the runtime or its shim is missing. */
   findProgram(): string;
-  /** Throws a sentence with the reason and the remedy if the machine lacks something else that each container needs. */
+  /**
+   * Checks the machine's other requirements for running containers. Throws an error with the reason and the
+   * remedy if one is not met.
+   */
   checkMachine(signal: AbortSignal): Promise<void>;
-  /** Runs a container with this program. Throws the reason if that fails. */
+  /** Runs a probe container with the OCI runtime at the path `program`. Throws the reason if that fails. */
   probe(program: string, signal: AbortSignal): Promise<void>;
   log: Log;
 }
 
 /**
- * Finds out whether this node can start containers, by running one. Repeats that while it fails, after the runtime's program has
- * changed, and on request. Until a check ends, the previous result applies, so a slow runtime does not count as broken.
+ * Checks whether this node can start containers, by running one. The check is repeated while it fails, when
+ * the OCI runtime's executable has changed, and on request. The previous result stays valid while a check
+ * runs, so a slow runtime does not count as broken.
  */
 export class RuntimeCheck implements AsyncDisposable {
-  /** Why this node cannot start containers, with the way out. Undefined if it can, and before the first result. */
+  /**
+   * Why this node cannot start containers, and the remedy. Undefined if it can, and before the first result.
+   */
   failure: string | undefined;
-  /** Whether the first check has ended. */
+  /** Whether the first check has finished. */
   hasResult = false;
   readonly #options: RuntimeCheckOptions;
   readonly #stopped = new AbortController();
   #onResult?: (failure: string | undefined) => void;
   #timer?: ReturnType<typeof setInterval>;
   #running?: Promise<void>;
-  /** Identity of the program at the last check. */
+  /** Device, inode and change time of the OCI runtime's executable at the last check. */
   #checked = "";
 
   constructor(options: RuntimeCheckOptions) {
@@ -101,7 +112,8 @@ export class RuntimeCheck implements AsyncDisposable {
       this.#record(undefined);
     } catch (error) {
       if (signal.aborted) return;
-      // A full disk says nothing about the runtime, and the node must accept the commands that free space.
+      // Keep the previous result on a full disk. That error says nothing about the runtime, and the node must
+      // still accept the commands that free space.
       this.#record(isDiskFull(error) ? this.failure : describe(error));
     }
   }
@@ -119,7 +131,7 @@ export class RuntimeCheck implements AsyncDisposable {
     this.#onResult?.(failure);
   }
 
-  /** Returns a text that changes when the program is replaced or removed. */
+  /** Returns a string that changes when the OCI runtime's executable is replaced or removed. */
   #identity(): string {
     try {
       const { dev, ino, ctimeMs } = statSync(this.#options.findProgram());
@@ -143,8 +155,8 @@ export interface ProbeContainerOptions
 }
 
 /**
- * A container with the spec of a workload that ends at once. It runs without containerd, an image or an address, so it writes nothing
- * to the data directory, and is visible to no client.
+ * A test container that has the same kind of spec as a workload, and exits at once. It runs without
+ * containerd, an image or an IP address, so it writes nothing to the data directory and no client sees it.
  */
 export class ProbeContainer {
   readonly #options: ProbeContainerOptions;
@@ -171,10 +183,14 @@ export class ProbeContainer {
     }
   }
 
-  /** The bundle is reused and never removed, because it contains mount points of the host's directories. */
+  /**
+   * Writes the probe container's OCI bundle. The bundle is reused and never removed, because it contains
+   * mount points of host directories.
+   */
   async #writeBundle(bundle: string): Promise<void> {
     const firstHostId = this.#options.userNamespaces.obstacle === undefined ? FIRST_HOST_ID : undefined;
-    // The container's root must reach its root file system, so the builder must not create this directory.
+    // Create the directory here, with a mode that lets the container's root reach its root file system. The
+    // spec builder would use a stricter mode.
     await Deno.mkdir(bundle, { recursive: true, mode: 0o711 });
     const { spec } = await this.#specs.build({
       container: PROBE_SPEC,
@@ -188,14 +204,18 @@ export class ProbeContainer {
     const path = this.#options.userNamespaces.namespaceFile(PROBE_ID);
     const config = inUserNamespace(spec, firstHostId === undefined ? undefined : { path, firstHostId });
     await Deno.writeTextFile(`${bundle}/config.json`, JSON.stringify(config));
-    // The runtime creates the mount points as the container's root.
+    // The container's root must own these directories, because the runtime creates the mount points as that
+    // user.
     await Deno.mkdir(`${bundle}/rootfs/etc`, { recursive: true });
     for (const path of ["rootfs", "rootfs/etc"]) {
       await Deno.chown(`${bundle}/${path}`, firstHostId ?? 0, firstHostId ?? 0);
     }
   }
 
-  /** Creates namespaces like those that the container of a workload joins. Returns the path of the network namespace. */
+  /**
+   * Creates the same network and user namespaces that a workload's container would join. Returns the path of
+   * the network namespace.
+   */
   async #mountNamespaces(firstHostId: number | undefined): Promise<string> {
     const { userNamespaces, mountCalls } = this.#options;
     const dir = userNamespaces.mountDir(PROBE_ID);
@@ -210,14 +230,19 @@ export class ProbeContainer {
     return netnsPath;
   }
 
-  /** Removes processes, cgroups and mounts of the container, including those that a killed agent has left. */
+  /**
+   * Removes the probe container's processes, cgroups and mounts, including any that a killed agent has left.
+   */
   async #clear(): Promise<void> {
     this.#options.userNamespaces.release(PROBE_ID);
     await endLostProcesses(this.#options, PROBE_ID, { isOurs: true });
   }
 }
 
-/** Returns the last line of a runtime's error output. Of a line in runc's log format, returns only the message. */
+/**
+ * Returns the last line of a runtime's error output. If the line is in runc's log format, returns only the
+ * message.
+ */
 function lastMessage(stderr: string): string {
   const line = stderr.trim().split("\n").at(-1)!;
   return (/ msg="(.*)"$/.exec(line)?.[1].replaceAll('\\"', '"') ?? line).slice(0, 500);

@@ -4,21 +4,27 @@ import { signalProcess } from "../lib/command.ts";
 import { directories } from "../lib/files.ts";
 import { cgroupHierarchies, cgroupTree, readCounters } from "./lost_processes.ts";
 
-/** The processes of containerd and its containers. Only `ping` needs containerd, and nothing needs a disk. */
+/**
+ * Inspects and kills the processes of containerd and its containers. Only `ping` needs containerd to respond,
+ * and no method accesses a disk.
+ */
 export interface RuntimeProcesses {
   /** Resolves once containerd has answered a call. Throws `unavailable` or `timeout`. */
   ping(): Promise<unknown>;
-  /** Reports whether a private containerd works, or waits for a core or the disk. One that hangs is asleep or stopped. */
+  /**
+   * Returns whether a private containerd is running, or is waiting for a CPU or the disk. A containerd that
+   * hangs is asleep or stopped instead.
+   */
   isBusy(): Promise<boolean>;
-  /** Kills a private containerd, which is then started again. Its containers keep running. */
+  /** Kills a private containerd, which the supervisor then restarts. The containers keep running. */
   restart(): void;
-  /** Reports whether all processes of a container are known to have ended. */
+  /** Returns whether all processes of a container are known to have exited. */
   hasEnded(id: string): Promise<boolean>;
   /** Kills the processes of a container, if it has any. */
   kill(id: string): Promise<void>;
 }
 
-/** Returns the processes of this machine's runtime. `namespace` is that of containerd. */
+/** Creates the {@linkcode RuntimeProcesses} for this machine. `namespace` is the containerd namespace. */
 export function runtimeProcesses(
   supervisor: Pick<ContainerdSupervisor, "pid" | "kill">,
   { engine, namespace }: { engine: Pick<ContainerEngine, "health">; namespace: string },
@@ -39,7 +45,10 @@ async function hasBusyThread(pid: number): Promise<boolean> {
   return threads.some((thread) => /\) [RD] /.test(readCounters(`/proc/${pid}/task/${thread}/stat`)));
 }
 
-/** Returns the processes of a cgroup and its descendants; undefined if it does not exist, as with some runtimes. */
+/**
+ * Returns the pids in a cgroup and its descendants. Returns undefined if the cgroup does not exist, which is
+ * the case with some runtimes.
+ */
 async function pidsIn(cgroup: string): Promise<number[] | undefined> {
   for (const hierarchy of await cgroupHierarchies()) {
     const groups = await cgroupTree(`${hierarchy}/${cgroup}`);

@@ -8,7 +8,10 @@ import { isDirectory } from "../lib/files.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { SNAPSHOT_OWNER_LABEL } from "./record.ts";
 
-/** Time until a lease expires, milliseconds. The expiry ensures that a killed agent leaks no leases. */
+/**
+ * Time until a containerd lease expires, in milliseconds. The expiry ensures that a killed agent leaks no
+ * leases.
+ */
 export const LEASE_EXPIRY_MS = 10 * 60_000;
 
 const LEASE_PREFIX = "hypercore-";
@@ -77,14 +80,15 @@ export async function prepareSnapshot(
       { snapshotter, key: snapshotKey(id), parent: chainId, labels: { [SNAPSHOT_OWNER_LABEL]: id } },
       leaseId === undefined ? {} : inLease(leaseId),
     );
-    // Without overlayfs, the snapshot is a copy of the image, whose file of that name must never be mounted.
+    // Without overlayfs, the snapshot is a copy of the container image. If the image contains a file with the
+    // name of our disk image, that file must never be mounted.
     await context.ownDisks.deleteImage(mounts);
     return mounts;
   };
   try {
     return await prepareWithRetry(prepare);
   } catch (error) {
-    // Left by an agent that was killed during a creation.
+    // The existing snapshot was left by an agent that was killed during a creation.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
     await removeSnapshot(context, id, signal);
     return await prepare();
@@ -92,8 +96,8 @@ export async function prepareSnapshot(
 }
 
 /**
- * Syncs the directories of a new writable snapshot to the disk. Otherwise, a power failure could leave containerd's record of it without
- * them, and the container could not restart.
+ * Syncs the directories of a new writable snapshot to disk. Otherwise, a power failure could lose the
+ * directories but keep containerd's record of the snapshot, and the container could not restart.
  */
 export async function syncSnapshot(mounts: readonly Mount[]): Promise<void> {
   const dir = await layerDirectory(mounts);

@@ -14,7 +14,7 @@ import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { isProcessOf } from "./processes.ts";
 
-/** Timeout of calls that start a runtime, milliseconds; long, because some sandboxes start slowly. */
+/** Timeout of calls that start a runtime, in milliseconds. It is long because some sandboxes start slowly. */
 export const TASK_TIMEOUT_MS = 120_000;
 
 const UMOUNT_TIMEOUT_MS = 10_000;
@@ -89,7 +89,7 @@ export async function startTask(
 export interface EndTaskOptions {
   /** Number of the stop signal. */
   stopSignal: number;
-  /** Time between the stop signal and SIGKILL, milliseconds; zero sends SIGKILL immediately. */
+  /** Time between the stop signal and SIGKILL, in milliseconds. Zero sends SIGKILL immediately. */
   graceMs: number;
   /** State of the task, if the caller has just read it. */
   process?: Process;
@@ -106,9 +106,10 @@ type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "l
 };
 
 /**
- * Stops and deletes the container's task: sends the stop signal, and SIGKILL after the grace period. Idempotent.
- * After an error, checks the task's state again and retries. This tolerates a restart of containerd, a dead shim, and runtimes
- * (gVisor) that report an error although the task has ended. With a grace period, a suspended guest is resumed first.
+ * Stops and deletes the container's task: sends the stop signal, and SIGKILL after the grace period.
+ * Idempotent. After an error, checks the task's state again and retries. This tolerates a restart of
+ * containerd, a dead shim, and runtimes (gVisor) that report an error although the task has exited. With a
+ * grace period, a suspended guest is resumed first.
  */
 export async function endTask(context: TaskContext, id: string, options: EndTaskOptions): Promise<void> {
   using _resumed = await resumeForStop(context, id, options);
@@ -129,8 +130,8 @@ export async function endTask(context: TaskContext, id: string, options: EndTask
         if (wasStarted) await options.beforeDelete?.(process);
       }
       try {
-        // Necessary even if no task was found: after a crash, containerd can still have the task's shim. Until that is deleted, it
-        // rejects a new task of this container with `already-exists`.
+        // Delete the task even if none was found. After a crash, containerd can still have the task's shim,
+        // and rejects a new task for this container with `already-exists` until the shim is deleted.
         await context.client.tasks.delete({ containerId: id }, { signal: options.signal });
         return;
       } catch (error) {
@@ -154,7 +155,10 @@ async function resumeForStop(
   if (task?.status === Status.RUNNING) return await context.vms.resumeForStop(id, { pid: task.pid, signal });
 }
 
-/** Reports whether the OCI runtime has failed for another reason than a missing command of the image. */
+/**
+ * Returns whether the error is a failure of the OCI runtime, other than a command that is missing from the
+ * image.
+ */
 function mayBeOfRuntime(error: unknown): boolean {
   return error instanceof RuntimeError && error.message.includes("OCI runtime") &&
     !error.message.includes('exec: "');
@@ -188,7 +192,7 @@ async function removeBundle(path: string): Promise<void> {
   try {
     await Deno.remove(path, { recursive: true });
   } catch (error) {
-    // containerd has removed it in the meantime.
+    // NotFound means that containerd has removed the directory in the meantime.
     if (!(error instanceof Deno.errors.NotFound)) throw error;
   }
 }

@@ -22,7 +22,7 @@ import { FILTER_LABEL } from "../volumes/setuid_files.ts";
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
 /** Key of the annotation with the original seccomp filter, if it was changed. */
 const SECCOMP = `${ENGINE_PREFIX}seccomp`;
-/** Key of the annotation with the whole original spec, if the task is that of a VMM. */
+/** Key of the annotation that stores the whole original spec, for a task that runs a VMM. */
 const GUEST = `${ENGINE_PREFIX}guest`;
 
 type TaskNetwork = Pick<ContainerNetwork, "netnsPath" | "firstHostId" | "address" | "gateway" | "hasIpv6">;
@@ -47,7 +47,7 @@ export function originalSpec(stored: Record<string, unknown>): Record<string, un
   return inUserNamespace({ ...stored, linux, mounts: JSON.parse(mounts), annotations }, undefined);
 }
 
-/** Returns a changed spec with the annotations from which {@linkcode originalSpec} restores the original one. */
+/** Adds annotations to a modified spec, from which {@linkcode originalSpec} can restore the original spec. */
 function marked(
   changed: Record<string, unknown>,
   { mounts = [], linux, annotations }: Spec,
@@ -71,9 +71,10 @@ export function checkUserNamespace(
 }
 
 /**
- * Adapts the spec, mounts and pipes of a container's task to the user namespace that owns the container's network, to the
- * directories of the node that it mounts, and to its virtual machine. Without these, only the mount flags of
- * {@linkcode TaskNamespace.rootfs} are added. Must not be disposed before the task is created.
+ * Adapts the spec, mounts and pipes of a container's task to three things: the user namespace that owns the
+ * container's network, the host directories that the container mounts, and the container's virtual machine.
+ * If none of these applies, only the mount flags of {@linkcode TaskNamespace.rootfs} are added. Must not be
+ * disposed before the task is created.
  */
 export class TaskNamespace implements AsyncDisposable {
   readonly #context: Pick<EngineContext, "userNamespaces" | "folders" | "vms" | "log">;
@@ -90,7 +91,9 @@ export class TaskNamespace implements AsyncDisposable {
    */
   readonly #ids: ReturnType<EngineContext["userNamespaces"]["mapIds"]> | undefined;
   #isAdapted = false;
-  /** Creation of the mounts that disposal removes; absent if there are none. */
+  /**
+   * Resolves when the temporary mounts, which disposal removes, have been created. Absent if there are none.
+   */
   #mounted: Promise<void> | undefined;
 
   constructor(
@@ -105,20 +108,21 @@ export class TaskNamespace implements AsyncDisposable {
     this.#network = network;
     if (firstHostId === undefined) return;
     this.#ids = context.userNamespaces.mapIds(firstHostId);
-    this.#ids.catch(() => {}); // thrown by `rootfs`
+    this.#ids.catch(() => {}); // `rootfs` throws the error
   }
 
-  /** Whether {@linkcode adapt} has returned another spec than the original one. */
+  /** Whether {@linkcode adapt} has returned a spec that differs from the original. */
   get isAdapted(): boolean {
     return this.#isAdapted;
   }
 
   /**
-   * Returns the spec with which to create the task, and starts creating ID-mapped mounts of the container's directories. `snapshot`
-   * contains the mounts of the container's snapshot. Throws `precondition` for a directory of the node that cannot be mounted.
+   * Returns the spec with which to create the task, and starts creating ID-mapped mounts of the container's
+   * directories. `snapshot` contains the mounts of the container's snapshot. Throws `precondition` for a host
+   * directory that cannot be mounted.
    *
-   * The returned spec refers to mounts that disposal removes, so it cannot be used for a later task. The caller must therefore store
-   * the original spec again after the task has been created.
+   * The returned spec refers to mounts that disposal removes, so it cannot be used for a later task. The
+   * caller must therefore store the original spec again after the task has been created.
    */
   adapt(
     original: Record<string, unknown>,
@@ -133,7 +137,8 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    // A VMM shares its ids with nobody, so only its mounts decide.
+    // Containers that share a range of host ids must all have the setuid filter, or all lack it. A VMM shares
+    // its ids with no other container, so only its mounts decide.
     const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
     const isFiltered = FILTER_LABEL in labels || byRange;
     const application = applicationByLabels(labels);
@@ -143,10 +148,12 @@ export class TaskNamespace implements AsyncDisposable {
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
-    // Only runtimes that use the node's kernel support user namespaces.
+    // Only runtimes that use the host's kernel support user namespaces, so that flag also tells which kernel
+    // is used.
     const options = { snapshot, application, isFiltered, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
-    // virtiofsd acts as the guest's users.
+    // The user ids must fit into the user namespace even for a virtual machine, because virtiofsd accesses
+    // files as the guest's users.
     if (firstHostId !== undefined) checkUserIds(original);
     const { spec, systemMounts } = vms.prepare(this.#id, {
       spec: original as unknown as RuntimeSpec,
@@ -160,7 +167,7 @@ export class TaskNamespace implements AsyncDisposable {
     return { ...mounted, mounts: [...mounted.mounts!, ...systemMounts], annotations };
   }
 
-  /** Starts mounting the layers and directories of a spec, and returns one that uses these mounts. */
+  /** Starts mounting the layers and directories of a spec, and returns a spec that uses these mounts. */
   #mount(
     original: Record<string, unknown>,
     { snapshot, ...options }: {
@@ -200,7 +207,7 @@ export class TaskNamespace implements AsyncDisposable {
       ids: this.#ids!,
       netnsPath: this.#network.netnsPath,
     });
-    this.#mounted.catch(() => {}); // thrown by `rootfs`
+    this.#mounted.catch(() => {}); // `rootfs` throws the error
     return spec;
   }
 
@@ -247,7 +254,7 @@ export class TaskNamespace implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const mounted = this.#mounted;
     this.#mounted = undefined;
-    await mounted?.catch(() => {}); // thrown by `rootfs`
+    await mounted?.catch(() => {}); // `rootfs` throws the error
     (await this.#ids?.catch(() => undefined))?.[Symbol.dispose]();
     try {
       if (mounted !== undefined) this.#context.userNamespaces.release(this.#id);

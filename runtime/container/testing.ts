@@ -68,7 +68,10 @@ export class EngineBench implements AsyncDisposable {
   hasUserNamespaces = true;
   /** A directory of the host that is mounted at /host in each container, to simulate a container escape. */
   hostDir?: string;
-  /** Directories that the containers of {@linkcode newAgent} can mount; containerd's scratch directory by default. */
+  /**
+   * Host directories that the containers of {@linkcode newAgent} can mount. Defaults to containerd's scratch
+   * directory.
+   */
   allowedMounts?: string[];
   /** Called before each step of the current engine; an exception fails the step. */
   observe?: EngineContext["observe"];
@@ -292,13 +295,14 @@ export function testSpec(id: string, options: Partial<ContainerSpec> = {}): Cont
 
 /** Makes a container with the default command of {@linkcode testSpec} exceed its memory limit. */
 export async function exhaustMemory(engine: ContainerEngine, id: string): Promise<void> {
-  // The init process must have a handler first, because the kernel ignores signals to it without one.
+  // Wait until the init process has a handler for SIGUSR1, because the kernel ignores signals to PID 1 that
+  // have no handler.
   const script = "until grep -q 'SigCgt:.*[2367abef]..$' /proc/1/status; do sleep 0.05; done; kill -USR1 1";
   await using session = await engine.exec(id, { args: ["sh", "-c", script] });
   await session.exitCode;
 }
 
-/** Timeout for containerd's asynchronous clean-up after a killed shim, milliseconds. */
+/** Timeout for containerd's asynchronous clean-up after a killed shim, in milliseconds. */
 const SETTLE_MS = 60_000;
 
 /** Asserts that {@linkcode EngineBench.leftovers} becomes empty. Allows a minute for containerd's asynchronous clean-up. */
@@ -327,7 +331,7 @@ export async function testImages(client: ContainerdClient): Promise<Images> {
     for (const applet of APPLETS) await Deno.symlink("busybox", `${root}/bin/${applet}`);
     await client.snapshots.commit({ snapshotter, name: BASE_SNAPSHOT, key: "base", labels });
   } catch (error) {
-    // Created by an earlier call.
+    // An earlier call has already created the snapshot.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
   }
   return {
@@ -383,7 +387,7 @@ function runtimeSpec(
     ],
     linux: {
       cgroupsPath: options.cgroupsPath,
-      // Without a filter, a container cannot mount a directory of the host for writing.
+      // A container needs a seccomp filter to mount a host directory for writing.
       ...container.mounts?.some(({ type }) => type === "bind") && {
         seccomp: defaultSeccomp({
           architecture: Deno.build.arch,

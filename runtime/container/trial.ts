@@ -10,7 +10,10 @@ import { Creation } from "./create.ts";
 import { removeContainer } from "./remove.ts";
 import { createLease, deleteLease, newLeaseId } from "./snapshot.ts";
 
-/** The dynamic loader of the C library, at its standard path. It is the one program of every node that needs no other file. */
+/**
+ * Standard path of the C library's dynamic loader. It is the only program that every node has and that needs
+ * no other file.
+ */
 const LOADER = Deno.build.arch === "aarch64" ? "/lib/ld-linux-aarch64.so.1" : "/lib64/ld-linux-x86-64.so.2";
 
 const SPEC: ContainerSpec = {
@@ -29,8 +32,9 @@ const SPEC: ContainerSpec = {
 };
 
 /**
- * Runs a container in the steps of a workload, with containerd, a writable layer and a network, and removes it. Its image is an empty
- * layer, in which it sees one program of the node. The caller locks {@linkcode TRIAL_ID}. Throws the error of the step that fails.
+ * Runs a test container through the same steps as a workload, with containerd, a writable layer and a
+ * network, and then removes it. The image is an empty layer, into which one program of the host is mounted.
+ * The caller must hold the lock on {@linkcode TRIAL_ID}. Throws the error of the step that fails.
  */
 export async function runTrial(engine: EngineContext, signal: AbortSignal): Promise<void> {
   const { client, io } = engine;
@@ -41,7 +45,7 @@ export async function runTrial(engine: EngineContext, signal: AbortSignal): Prom
     await removeContainer(context, TRIAL_ID, { graceMs: 0 });
     await io.removeLogs(({ id }) => id === TRIAL_ID);
   };
-  await remove(); // that of a killed agent
+  await remove(); // a killed agent may have left a test container
   await createLease(context, { leaseId, signal });
   try {
     await createEmptyLayer(context, { chainId, leaseId });

@@ -16,8 +16,8 @@ const BUFFER_BYTES = 64 << 10;
 type CgroupUsage = Omit<ContainerUsage, "clockUs" | "networkInBytes" | "networkOutBytes">;
 
 /**
- * Returns the resource usage of running containers by id. Omits containers that have ended. Uses synchronous reads, because they
- * are six times as fast as asynchronous ones.
+ * Returns the resource usage of running containers by id. Omits containers that have exited. Uses synchronous
+ * reads, because they are six times as fast as asynchronous ones.
  */
 export async function measureContainers(
   containers: readonly Pick<ContainerInfo, "id" | "pid">[],
@@ -29,11 +29,11 @@ export async function measureContainers(
     if (index > 0 && index % BATCH === 0) await nextTurn();
     try {
       const clockUs = Math.round(performance.now() * 1000);
-      // Not kept open, because an open file would keep the network namespace alive.
+      // This file is not kept open, because that would keep the network namespace alive.
       const network = parseNetwork(Deno.readTextFileSync(`/proc/${pid}/net/dev`));
       measured.set(id, { clockUs, ...read(files, root, `${namespace}/${id}`), ...network });
     } catch {
-      // The container has ended, so its files no longer exist.
+      // The container has exited, so its files no longer exist.
     }
   }
   return measured;
@@ -56,7 +56,7 @@ function legacyUsage(files: KeptFiles, root: string, path: string): CgroupUsage 
 function unifiedUsage(files: KeptFiles, root: string, path: string): CgroupUsage {
   const read = (file: string) => files.read(`${root}/${path}/${file}`);
   const cached = sumOf(read("memory.stat"), /^(?:in)?active_file (\d+)$/gm);
-  const disk = textOrNone(files, `${root}/${path}/io.stat`); // missing if the controller is off
+  const disk = textOrNone(files, `${root}/${path}/io.stat`); // the file is missing if the io controller is disabled
   return {
     cpuUs: valueOf(read("cpu.stat"), "usage_usec"),
     memoryBytes: Math.max(0, Number(read("memory.current")) - cached),
@@ -117,7 +117,7 @@ export class KeptFiles implements Disposable {
         kept.readMs = performance.now();
         return text;
       } catch {
-        // The file was removed, and there may be a new one.
+        // The open file was removed. Reopen the path, which may refer to a new file.
         this.#open.delete(path);
         kept.file.close();
       }

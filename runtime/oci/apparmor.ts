@@ -7,9 +7,9 @@ const PROFILE_NAME = "hypercore-container";
 const PARSER_TIMEOUT_MS = 30_000;
 
 /**
- * AppArmor profile of the containers, for defense in depth besides capabilities, seccomp and read-only mounts. Unlike these, it
- * prevents signals to processes outside of containers, and restricts the socket families of `socketcall`, whose arguments seccomp
- * filters cannot read.
+ * AppArmor profile of the containers, for defense in depth in addition to capabilities, seccomp and read-only
+ * mounts. Only this profile prevents signals to processes outside of containers, and restricts the socket
+ * families of `socketcall`, whose arguments seccomp filters cannot read.
  */
 export const APPARMOR_PROFILE = `profile ${PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {
   capability,
@@ -96,14 +96,17 @@ export class AppArmor {
     }
   }
 
-  /** Reports whether the kernel has {@linkcode APPARMOR_PROFILE}. */
+  /** Returns whether {@linkcode APPARMOR_PROFILE} is loaded in the kernel. */
   isLoaded(): boolean {
     return readIfPermitted(this.#profilesFile)?.split("\n").some((line) =>
       line.startsWith(`${PROFILE_NAME} (`)
     ) === true;
   }
 
-  /** Removes {@linkcode APPARMOR_PROFILE} from the kernel, after which its processes are unconfined. Throws `failed`. */
+  /**
+   * Removes {@linkcode APPARMOR_PROFILE} from the kernel, which leaves processes with that profile
+   * unconfined. Throws `failed`.
+   */
   async unload(): Promise<void> {
     const { code, stderr } = await this.#run({
       program: "apparmor_parser",

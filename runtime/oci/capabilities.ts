@@ -21,7 +21,10 @@ export const CONTAINER_CAPABILITIES: readonly string[] = [
 
 const names = (text: string): readonly string[] => text.trim().split(/\s+/).map((name) => `CAP_${name}`);
 
-/** Non-default capabilities that affect only the container; but see {@linkcode controlsNetwork}. */
+/**
+ * Non-default capabilities that affect only the container. NET_ADMIN is an exception without a user
+ * namespace; see {@linkcode controlsNetwork}.
+ */
 const NAMESPACED = names("IPC_OWNER NET_ADMIN NET_BROADCAST NET_RAW SETFCAP SYS_PTRACE");
 
 /** Capabilities that give control of the machine unless the container has a user namespace. */
@@ -92,8 +95,9 @@ export function needsUserNamespace(text: string): boolean {
 }
 
 /**
- * Reports whether a value of `--cap-add` is the capability that controls the node's network unless the container has a user namespace. The
- * kernel grants it for all network namespaces that the container's user namespace owns.
+ * Returns whether a value of `--cap-add` is NET_ADMIN, which controls the host's network unless the container
+ * has a user namespace. The kernel grants the capability for all network namespaces that the container's user
+ * namespace owns.
  */
 export function controlsNetwork(text: string): boolean {
   return fullName(text) === "CAP_NET_ADMIN";
@@ -105,8 +109,8 @@ export function needsHostUsers(text: string): boolean {
 }
 
 /**
- * If a container is to have all capabilities, reduces them to those that the agent can pass on, as Docker does. `status` is the
- * content of /proc/self/status.
+ * If a container requests all capabilities, reduces them to the agent's own bounding set, as Docker does.
+ * `status` is the content of /proc/self/status.
  */
 export function withinBoundingSet(
   security: SecurityOptions | undefined,

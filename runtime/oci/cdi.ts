@@ -5,7 +5,7 @@ import type { SpecHook, SpecMount } from "./spec.ts";
 /** Standard directories of Container Device Interface (CDI) specifications. Later directories take precedence. */
 export const CDI_DIRS: readonly string[] = ["/etc/cdi", "/var/run/cdi"];
 
-/** Maximum size of a CDI specification, bytes. */
+/** Maximum size of a CDI specification, in bytes. */
 const MAX_CDI_BYTES = 4 << 20;
 /** Full name of a CDI device: `vendor/class=name`. */
 const NAME = /^([A-Za-z0-9][\w.-]*\/[A-Za-z0-9][\w.-]*)=([A-Za-z0-9][\w.:-]*)$/;
@@ -108,7 +108,7 @@ function mountOf({ hostPath: source, containerPath: destination, type, options }
 async function readSpecs(dirs: readonly string[]): Promise<CdiSpec[]> {
   const specs: CdiSpec[] = [];
   for (const dir of dirs) {
-    const entries = await Array.fromAsync(Deno.readDir(dir)).catch(() => []); // does not exist
+    const entries = await Array.fromAsync(Deno.readDir(dir)).catch(() => []); // the directory does not exist
     for (
       const name of entries.map((entry) => entry.name).filter((each) => /\.(json|yaml)$/.test(each)).sort()
     ) {
@@ -133,7 +133,10 @@ async function readSpec(path: string): Promise<CdiSpec> {
   }
 }
 
-/** Reads values as CDI's own library does: an empty one counts as absent, and names and arguments are text even without quotes. */
+/**
+ * Converts a YAML value as CDI's own library does: an empty value counts as absent, and names and arguments
+ * are strings even without quotes.
+ */
 function coerce(key: unknown, value: unknown): unknown {
   if (value === null) return undefined;
   if (key === "name") return String(value);
