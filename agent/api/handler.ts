@@ -49,7 +49,7 @@ export const MAX_DEADLINE_MS = 24 * 3_600_000;
  * When a client loses access, each open call has this many milliseconds to deliver an error response before
  * the stream is reset.
  */
-const LAST_WORD_MS = 30_000;
+const ERROR_DELIVERY_MS = 30_000;
 
 type Request = IncomingMessage | Http2ServerRequest;
 type Response = ServerResponse | Http2ServerResponse;
@@ -179,7 +179,9 @@ async function answer(
   if (isLoopback(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
   const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
   const asked = { ...universal, signal };
-  const answered = isPlainRollout ? await answerRollout(handler, asked) : respelled(await handler(asked));
+  const answered = isPlainRollout
+    ? await answerRollout(handler, asked)
+    : withReencodedGrpcMessage(await handler(asked));
   const wait = "stream" in response ? () => options.room.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);
   // Closes the body's source together with the response. Otherwise, the source could stay open because of a pending write that
@@ -196,7 +198,7 @@ function endWith(call: OpenCall, response: Response): AbortSignal {
   const access = new AbortController();
   let timer: ReturnType<typeof setTimeout> | undefined;
   call.ended.addEventListener("abort", () => {
-    timer = setTimeout(() => response.destroy(), LAST_WORD_MS);
+    timer = setTimeout(() => response.destroy(), ERROR_DELIVERY_MS);
     access.abort(accessLost());
   });
   response.once("close", () => {
@@ -210,7 +212,7 @@ function endWith(call: OpenCall, response: Response): AbortSignal {
  * Re-encodes the gRPC error message with {@linkcode encodeGrpcMessage}. The library percent-encodes more characters than necessary,
  * and some clients do not decode all of them.
  */
-function respelled(answer: UniversalResponse): UniversalResponse {
+function withReencodedGrpcMessage(answer: UniversalResponse): UniversalResponse {
   const { trailer, body } = answer;
   if (trailer === undefined) return answer;
   const respell = () => {

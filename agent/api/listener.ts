@@ -34,7 +34,7 @@ const CLOSE_MS = 1_000;
 
 /** First bytes of the HTTP/2 connection preface (RFC 9113, section 3.4). */
 const PREFACE = Buffer.from("PRI * HTTP/2.0");
-const TELLING_BYTES = 3;
+const PROTOCOL_DETECTION_BYTES = 3;
 /** Interval at which HTTP/1.1 connections over TLS are checked for an expired header timeout, in milliseconds. */
 const HEAD_CHECK_MS = 1_000;
 
@@ -139,13 +139,13 @@ function clearServer(options: ApiListenerOptions, answer: Answer) {
       const chunk = socket.read() as Buffer | null;
       if (chunk !== null) held.push(chunk);
       const head = Buffer.concat(held);
-      if (head.length < TELLING_BYTES && PREFACE.subarray(0, head.length).equals(head)) {
+      if (head.length < PROTOCOL_DETECTION_BYTES && PREFACE.subarray(0, head.length).equals(head)) {
         socket.once("readable", peek);
         return;
       }
       socket.unshift(head);
       const isHttp2 = isHttp2Spoken &&
-        head.subarray(0, TELLING_BYTES).equals(PREFACE.subarray(0, TELLING_BYTES));
+        head.subarray(0, PROTOCOL_DETECTION_BYTES).equals(PREFACE.subarray(0, PROTOCOL_DETECTION_BYTES));
       if (isHttp2) clearTimeout(deadline);
       (isHttp2 ? h2 : h1).emit("connection", socket);
     };

@@ -26,13 +26,13 @@ const TAKEN_MS = 5_000;
  * Retry delay if the failure of an order cannot be stored, in milliseconds. It is fixed, because the exponential backoff depends on
  * the stored failures.
  */
-const UNSTORED_MS = 600_000;
+const UNSTORED_FAILURE_RETRY_MS = 600_000;
 /**
  * Retry delay that replaces a stored retry time that is implausibly far in the future, in milliseconds. Such
  * a time comes from a node whose clock was ahead. Without any delay, nodes whose clocks still differ would
  * retry in turns until they hit the authority's rate limit.
  */
-export const MISDATED_MS = 900_000;
+export const MISDATED_RETRY_MS = 900_000;
 /** Timeout of an attempt to order a certificate, milliseconds. */
 const ORDER_MS = 1_800_000;
 /**
@@ -211,7 +211,7 @@ export class CertificateOrders implements Disposable {
       return dueMs - now;
     }
     // Caps the time at which the order became due, because the clock may have been set back.
-    const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_MS);
+    const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_FAILURE_RETRY_MS);
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({
       rank: this.#rank(domain),
@@ -238,9 +238,9 @@ export class CertificateOrders implements Disposable {
   #nextAttemptMs(domain: string, order: StoredOrder | undefined): number {
     const nowMs = this.#options.nowMs();
     const storedMs = Number(order?.nextAttemptMs ?? 0);
-    if (storedMs <= nowMs + MAX_RETRY_AFTER_MS + MISDATED_MS) return storedMs;
+    if (storedMs <= nowMs + MAX_RETRY_AFTER_MS + MISDATED_RETRY_MS) return storedMs;
     if (this.#misdated.get(domain)?.storedMs !== storedMs) {
-      this.#misdated.set(domain, { storedMs, dueMs: nowMs + MISDATED_MS });
+      this.#misdated.set(domain, { storedMs, dueMs: nowMs + MISDATED_RETRY_MS });
     }
     return this.#misdated.get(domain)!.dueMs;
   }
@@ -297,7 +297,7 @@ export class CertificateOrders implements Disposable {
       return 0;
     } catch (error) {
       log.error("cannot store that a certificate order has failed", { domain, reason: reasonOf(error) });
-      return UNSTORED_MS;
+      return UNSTORED_FAILURE_RETRY_MS;
     } finally {
       await lock.release();
     }

@@ -4,7 +4,7 @@ import {
   MAX_ORDERS,
   MINORITY_ORDER_MS,
   MINORITY_RENEWAL_MS,
-  MISDATED_MS,
+  MISDATED_RETRY_MS,
   orderRank,
   RETRIES,
   TAKEOVER_MS,
@@ -240,7 +240,7 @@ Deno.test("an order that failed while the clock was ahead blocks no renewal", as
   lab.authority.limitSeconds = undefined;
   await lab.after((61 - 1_825) * DAY_MS);
   assert.deepEqual(lab.authority.issued, { "a.test": 1 }, "this clock could be the wrong one");
-  await lab.after(MISDATED_MS);
+  await lab.after(MISDATED_RETRY_MS);
   assert.deepEqual(lab.authority.issued, { "a.test": 2 });
 });
 
