@@ -1,28 +1,31 @@
-# Ends containers and covered folders when the lease of one of their volumes expires, whether or not the agent runs. fence.ts starts it.
+# Kills containers and disables managed directories when the lease on one of their volumes expires, even if
+# the agent is not running. Started by fence.ts with these arguments:
 #
-#   $1  the file of deadlines, with a line DEADLINE ID COPY_ID LEASE_SECONDS for each volume
-#   $2  the parent of the containers' cgroups
-#   $3  the state directory
-#   $4  the path of a heartbeat's record in a copy's directory
-#   $5  the prefix of the ids of covered folders
-#   $6  the seconds without progress after which a volume counts as stalled
+# - $1: the deadline file, with a line DEADLINE ID COPY_ID LEASE_SECONDS for each volume
+# - $2: the parent of the containers' cgroups
+# - $3: the state directory
+# - $4: the path of the heartbeat record, relative to a volume copy's directory
+# - $5: the prefix of the ids of managed directories
+# - $6: the seconds without progress after which a volume counts as stalled
 #
-# Times are seconds in /proc/uptime, rounded down. It wakes when a second begins; at any other moment, a container could outlive its lease
-# by up to a second.
+# Times are seconds in /proc/uptime, rounded down. The script wakes at the start of each second. If it woke
+# at any other time, a container could outlive its lease by up to a second.
 # shellcheck shell=sh
 cover_prefix=$5
 stall_seconds=$6
 
-# is_renewed RECORD NOW_SECONDS LEASE_SECONDS: reads the record of a heartbeat (runtime/mirror/heartbeat.ts), and so never waits for the
-# volume. It checks the last argument, because an error in arithmetic would end the shell.
+# is_renewed RECORD NOW_SECONDS LEASE_SECONDS: succeeds if a heartbeat has renewed the lease. Reads only the
+# heartbeat record (runtime/mirror/heartbeat.ts), so it never waits for the volume. Validates LEASE_SECONDS,
+# because an arithmetic error would exit the shell.
 is_renewed() {
   case $3 in '' | 0* | *[!0-9]*) return 1 ;; esac
   read -r sent <"$1" && [ "$sent" -gt $(($2 - $3)) ]
 }
 
-# end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…": kills the front end of each of these copies whose loop device has had requests
-# since an earlier call, and has completed none; see the kernel's Documentation/block/stat.rst. Without an agent their processes would
-# not die, and each `sync` of the machine would wait for ever.
+# end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…": kills the front-end daemon of each listed volume
+# copy that is stalled. A copy is stalled if its loop device has had pending requests since an earlier call,
+# and has completed none; see the kernel's Documentation/block/stat.rst. Otherwise, without an agent, the
+# processes that wait for the volume could not die, and every `sync` on the machine would hang.
 end_waiting_volumes() {
   [ "$2" -ge "${next_look:-0}" ] || return
   next_look=$(($2 + stall_seconds)) waited=$waiting waiting=
@@ -37,9 +40,10 @@ end_waiting_volumes() {
   done
 }
 
-# end_cover ID COPY_DIR: uncovers the failing mount of a covered folder (runtime/covers/layers.ts). If the volume is mirrored, it also ends
-# its front end, after which nothing waits for a mirror, and shuts its file system down without a flush (FS_IOC_SHUTDOWN), so that open
-# files fail too. It does nothing if the folder is not covered.
+# Arguments: ID COPY_DIR. Unmounts the live mount of a managed directory, which exposes the failing mount
+# below it. If the volume is mirrored, also kills the front-end daemon, so that nothing waits for a mirror
+# any more, and shuts the file system down without a flush (FS_IOC_SHUTDOWN), so that open files fail too.
+# Does nothing if the directory has no live mount.
 end_cover() {
   covers=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
     grep -a "^[0-9]* $failing " /proc/self/mountinfo
@@ -61,7 +65,8 @@ while [ -e "$1" ]; do
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
     case $id in "$cover_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
-    # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
+    # Confirm the line by reading it again. The heartbeat record is overwritten in place, and so is the
+    # deadline file on a full disk, so a read can return a mix of two versions.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     case $id in "$cover_prefix"*) end_cover "$id" "$3/mirrors/$copy" & continue ;; esac
@@ -71,7 +76,8 @@ while [ -e "$1" ]; do
   [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
   read -r later rest </proc/uptime
   [ "${later%.*}" = "$now" ] || continue
-  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
+  # Hundredths of a second until the next whole second. The leading 1 keeps the shell from reading 08 as
+  # octal.
   pause=$((200 - 1${later#*.}))
   sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
 done
