@@ -54,8 +54,9 @@ export async function readCgroupInfo(): Promise<CgroupInfo | undefined> {
 }
 
 /**
- * Throws `precondition` with the remedy unless the kernel can limit memory. `mountinfo` is the content of `/proc/self/mountinfo`. As for
- * runc, a hierarchy of v2 at `root` decides, even if another program has mounted one of v1 elsewhere.
+ * Throws `precondition` with the remedy unless the kernel can limit memory. `mountinfo` is the content of
+ * `/proc/self/mountinfo`. Like runc, this uses a cgroup v2 hierarchy at `root` if there is one, even if
+ * another program has mounted a v1 hierarchy elsewhere.
  */
 export async function requireMemoryCgroup(mountinfo: string, root = CGROUP_ROOT): Promise<void> {
   const controllers = await readIfExists(`${root}/cgroup.controllers`);
@@ -103,7 +104,7 @@ export async function blockDeviceOf(path: string): Promise<BlockDevice> {
   // Encoding of device numbers in glibc's gnu_dev_major and gnu_dev_minor.
   const [major, minor] = [(dev >>> 8) & 0xfff, (dev & 0xff) | ((dev >>> 12) & 0xfff00)];
   const dir = `/sys/dev/block/${major}:${minor}`;
-  // The directory of a partition is inside that of its disk.
+  // In sysfs, a partition's directory is a subdirectory of its disk's directory.
   const disk = await readIfExists(`${dir}/partition`) === undefined ? dir : `${dir}/..`;
   const [, diskMajor, diskMinor] = /^(\d+):(\d+)/.exec(await readIfExists(`${disk}/dev`) ?? "") ?? [];
   if (diskMajor !== undefined) return { major: Number(diskMajor), minor: Number(diskMinor) };

@@ -42,9 +42,9 @@ export async function withDevices(
 }
 
 /**
- * Returns a container's spec with cgroup rules for its devices. Call it before each start, because device numbers can
- * change at a reboot. A privileged container gets the devices that the machine has now.
- * Throws `precondition` if the machine no longer has a device.
+ * Returns a container's spec with cgroup rules for its devices. Call this before each start, because device
+ * numbers can change at a reboot. A privileged container gets all devices that the machine currently has.
+ * Throws `precondition` if a requested device no longer exists.
  */
 export async function withDeviceRules<S extends Pick<RuntimeSpec, "mounts" | "linux">>(spec: S): Promise<S> {
   const rules = await deviceRules(spec.mounts ?? []);
@@ -108,12 +108,15 @@ export async function deviceRules(mounts: readonly SpecMount[]): Promise<SpecRes
   }));
 }
 
-/** Reports whether a spec is that of a privileged container. */
+/** Returns whether a spec belongs to a privileged container. */
 export function isPrivileged({ linux }: Pick<RuntimeSpec, "linux">): boolean {
   return isDeepStrictEqual(linux.resources.devices, ALL_DEVICES);
 }
 
-/** Returns the machine's devices at or below a path, except its console and where the container has a mount. */
+/**
+ * Returns the host's devices at or below `path`, except for the console and for paths at which the container
+ * has a mount.
+ */
 async function allDevices(mounts: readonly SpecMount[], path = "/dev"): Promise<SpecDevice[]> {
   const isCovered = mounts.some(({ destination, type }) =>
     destination === path && (path !== "/dev" || type === "bind")
@@ -152,7 +155,7 @@ async function deviceFiles(
 }
 
 async function statDevice(path: string): Promise<Deno.FileInfo> {
-  const info = await Deno.stat(path).catch(() => undefined); // does not exist
+  const info = await Deno.stat(path).catch(() => undefined); // the device does not exist
   if (info === undefined) throw refusal(path, "this node does not have it");
   if (!info.isDirectory && !info.isCharDevice && !info.isBlockDevice) {
     throw refusal(path, "it is not a device");

@@ -6,14 +6,14 @@ import { writeAll } from "../lib/streams.ts";
 import { containerResolvConf, readHostResolvers, type ResolvConfOptions } from "./resolv_conf.ts";
 import type { HostFiles } from "./spec.ts";
 
-/** Size from which a container's resolv.conf counts as edited, bytes. */
+/** A container's resolv.conf that is larger than this, in bytes, counts as edited by the container. */
 const EDITED_BYTES = 128 << 10;
 
 /** Input of {@linkcode writeHostFiles}. */
 export interface HostFileOptions extends ResolvConfOptions {
   dir: string;
   hostname: string;
-  /** The container's address. */
+  /** The container's IP address. */
   address?: string;
   extraHosts?: readonly ExtraHost[];
   /** Host uid and gid of the container's root, which owns the files; 0 by default. */
@@ -27,7 +27,8 @@ export interface HostFileOptions extends ResolvConfOptions {
 export async function writeHostFiles(options: HostFileOptions): Promise<void> {
   const { dir } = options;
   const files = hostFilePaths(dir);
-  // Closed to other users, because the container owns the files and could make them setuid programs.
+  // Other users get no access to the directory, because the container owns the files and could turn them into
+  // setuid programs.
   await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
   const hasHostNetwork = options.networkMode?.type === "host";
   const hostEntries = hasHostNetwork ? `${await readIfExists("/etc/hosts") ?? ""}\n` : "";
@@ -41,8 +42,8 @@ export async function writeHostFiles(options: HostFileOptions): Promise<void> {
 }
 
 /**
- * Replaces the content of the resolv.conf in `dir`, unless the container has edited the file, as the clients of VPNs do. The file itself
- * stays, because it is mounted.
+ * Replaces the content of the resolv.conf in `dir`, unless the container has edited the file, as VPN clients
+ * do. Writes in place, because the file is bind-mounted into the container.
  */
 export async function renewResolvConf(dir: string, text: string): Promise<void> {
   using file = await Deno.open(hostFilePaths(dir).resolvConf, { read: true, write: true }).catch(
@@ -53,14 +54,17 @@ export async function renewResolvConf(dir: string, text: string): Promise<void> 
   const present = new TextDecoder().decode(buffer.subarray(0, await file.read(buffer) ?? 0));
   const wanted = withChecksum(text);
   if (present === wanted || present !== withChecksum(present.slice(present.indexOf("\n") + 1))) return;
-  // Truncated last, so that no look-up finds it empty.
+  // Truncate only after writing, so that no DNS lookup sees an empty file.
   const bytes = new TextEncoder().encode(wanted);
   await file.seek(0, Deno.SeekMode.Start);
   await writeAll(file, bytes);
   await file.truncate(bytes.length);
 }
 
-/** Returns a resolv.conf with a first line by which any later agent can tell whether it was edited. */
+/**
+ * Prepends a comment with a checksum to a resolv.conf, so that any later agent can tell whether the file was
+ * edited.
+ */
 function withChecksum(text: string): string {
   const checksum = createHash("sha256").update(text).digest("hex").slice(0, 8);
   return `# Hypercore keeps this file up to date until it is edited (${checksum}).\n${text}`;
@@ -88,6 +92,6 @@ export function hostsFile(
 
 /** Writes a file with mode 0644, regardless of the agent's umask. `owner` is the host uid and gid of the container's root. */
 async function write(path: string, { text, owner }: { text: string; owner: number }): Promise<void> {
-  await Deno.writeTextFile(path, text, { mode: 0o644 }); // Deno also calls chmod
+  await Deno.writeTextFile(path, text, { mode: 0o644 }); // Deno also calls chmod, so the umask has no effect
   await Deno.chown(path, owner, owner);
 }

@@ -41,8 +41,8 @@ export function parseImageConfig(image: string, config: unknown): ImageProcess {
 }
 
 /**
- * Returns an image's settings, overridden by those of a request. As in Docker, a new entrypoint also removes the
- * image's Cmd.
+ * Returns an image's process settings with a request's overrides applied. As in Docker, a new entrypoint also
+ * removes the image's Cmd.
  */
 export function withProcessOptions(
   image: ImageProcess,

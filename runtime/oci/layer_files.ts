@@ -3,7 +3,7 @@ import { type ForeignFile, openRoot, PathError } from "../files/foreign_trees.ts
 /** Extended attributes that mark a directory as opaque in overlayfs: it hides directories of the same name in lower layers. */
 const OPAQUE_ATTRIBUTES = ["trusted.overlay.opaque", "user.overlay.opaque"];
 
-/** Finds files in the layers of a container, and never leaves a layer. */
+/** Finds files in the layers of a container. No path can escape from its layer. */
 export class LayerFiles {
   /**
    * Finds a file by its path relative to the layer. Only the last component may be a symbolic link, which is not followed. Returns

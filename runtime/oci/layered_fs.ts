@@ -5,7 +5,7 @@ import type { LayerFiles } from "./layer_files.ts";
 /** Maximum number of path components to resolve, including the components of symbolic links' targets. */
 export const MAX_COMPONENTS = 256;
 
-/** Maximum size of a file that is read, bytes. */
+/** Maximum size of a file that is read from a container's layers, in bytes. */
 export const MAX_FILE_BYTES = 1 << 20;
 
 /** Access to the files in the layers of images and containers. */

@@ -1,7 +1,7 @@
 /**
- * Builds the OCI runtime spec of a container. `spec.ts` derives it from the image and the options, without I/O.
- * The builder here adds what needs this machine: its cgroups, devices and AppArmor, the users of the image,
- * and the files that are mounted in /etc.
+ * Builds the OCI runtime spec of a container. `spec.ts` derives the spec from the image and the options,
+ * without I/O. The builder in this file adds the parts that depend on this machine: cgroups, devices,
+ * AppArmor, the image's users, and the files that are mounted in /etc.
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -37,7 +37,10 @@ const INIT_PROGRAMS = [
   "/usr/libexec/podman/catatonit",
 ];
 
-/** Share of the machine's processes and threads that a container without a limit may have. */
+/**
+ * Fraction of the machine's maximum number of processes and threads that a container may use if it sets no
+ * limit.
+ */
 const PIDS_SHARE = 0.25;
 
 /** Input of {@linkcode HostSpecBuilder.build}. */
@@ -72,7 +75,7 @@ export interface HostSpecBuilderOptions {
   /** CPU architecture in Deno's notation; this machine's by default. */
   architecture?: string;
   layerFiles: LayerAccess;
-  /** Default name servers of containers; empty or absent means the host's. */
+  /** Default name servers of containers. If empty or absent, the host's name servers are used. */
   dns?: readonly string[];
   /** Directories of Container Device Interface (CDI) specifications; the standard ones by default. */
   cdiDirs?: readonly string[];
@@ -90,7 +93,10 @@ export class HostSpecBuilder {
   readonly #dns: readonly string[] | undefined;
   readonly #cdiDirs: readonly string[] | undefined;
   readonly #appArmor = new AppArmor();
-  /** Known after the first container; the kernel cannot change them later. */
+  /**
+   * Cgroup features of the machine. Read for the first container and then cached, because they cannot change
+   * without a reboot.
+   */
   #cgroupInfo: CgroupInfo | undefined;
 
   constructor(options: HostSpecBuilderOptions) {
@@ -131,7 +137,8 @@ export class HostSpecBuilder {
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
       pidsShare: pidsShare(),
-      // An agent that is protected itself shows that this machine allows it.
+      // Allow a negative adjustment only if the agent has one itself, which shows that this machine permits
+      // it.
       minOomScoreAdj: Math.min(0, Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ),
       disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
@@ -160,8 +167,9 @@ export class HostSpecBuilder {
   }
 
   /**
-   * Returns a container's spec for a restart, with the current device numbers and cgroup settings, which can change at a reboot.
-   * `mounts` are those of the container's snapshot. Throws `precondition` if the machine no longer has a device.
+   * Returns a container's spec for a restart, with the current device numbers and cgroup settings, which can
+   * change at a reboot. `mounts` are the mounts of the container's snapshot. Throws `precondition` if a
+   * device no longer exists.
    */
   async renew(
     id: string,
@@ -176,15 +184,19 @@ export class HostSpecBuilder {
   }
 
   /**
-   * Prepares the restart of a container. Rewrites its files, in case its address or the host's name servers have changed. Reloads
-   * the AppArmor profile if a reboot has removed it. `dir` is {@linkcode SpecInput.filesDir}.
+   * Prepares the restart of a container. Rewrites the container's generated files in /etc, in case its
+   * address or the host's name servers have changed. Reloads the AppArmor profile if a reboot has removed it.
+   * `dir` is {@linkcode SpecInput.filesDir}.
    */
   async refresh(id: string, options: Omit<HostFileOptions, "dir"> & { dir?: string }): Promise<void> {
     await this.#appArmor.profile();
     await this.#writeHostFiles({ dir: `${this.#dir}/${id}`, ...options });
   }
 
-  /** Updates the resolv.conf of a container that may be running, unless it has edited the file. `dir` is {@linkcode SpecInput.filesDir}. */
+  /**
+   * Updates the resolv.conf of a container, which may be running, unless the container has edited the file.
+   * `dir` is {@linkcode SpecInput.filesDir}.
+   */
   async renewResolvConf(
     id: string,
     { host, dir = `${this.#dir}/${id}`, ...options }: ResolvConfOptions & {
@@ -195,7 +207,10 @@ export class HostSpecBuilder {
     await renewResolvConf(dir, containerResolvConf(host, this.#withDefaultDns(options)));
   }
 
-  /** Returns the paths of a container's files. They do not exist if it has a {@linkcode SpecInput.filesDir}. */
+  /**
+   * Returns the host paths of a container's resolv.conf, hosts and hostname. These files do not exist if the
+   * container has a {@linkcode SpecInput.filesDir}.
+   */
   files(id: string): string[] {
     return Object.values(hostFilePaths(`${this.#dir}/${id}`));
   }
@@ -205,7 +220,8 @@ export class HostSpecBuilder {
   }
 
   #withDefaultDns<T extends ResolvConfOptions>(options: T): T {
-    // These servers may be in the LAN. The agent's name server asks them for such a container.
+    // An internet-only container does not get the default name servers, because they may be in the LAN. The
+    // agent's name server queries them on the container's behalf.
     if (options.networkRules?.isInternetOnly) return options;
     return { ...options, dns: options.dns?.length ? options.dns : this.#dns };
   }
@@ -241,8 +257,8 @@ export class HostSpecBuilder {
 }
 
 /**
- * Returns the disks with the layers of a root file system: two if the container has a file system of its own. Throws `precondition` if
- * they cannot be determined.
+ * Returns the disks that hold the layers of a root file system. There are two if the container has a file
+ * system of its own. Throws `precondition` if the disks cannot be determined.
  */
 async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]> {
   const layers = snapshotLayers(mounts);
@@ -264,7 +280,8 @@ function withMounts(mounts: readonly SpecMount[], own: readonly SpecMount[] = []
   // The mount of a parent directory must come first.
   const ordered = own.toSorted((a, b) => a.destination < b.destination ? -1 : 1);
   const targets = new Set(own.map(({ destination }) => destination));
-  // The node's /dev or /sys comes with its own mounts.
+  // If the container mounts the host's /dev or /sys, drop the default mounts below that path, because the
+  // host's directory brings its own submounts.
   const isKept = ({ destination, type }: SpecMount) =>
     !targets.has(destination) && (type === "bind" || !targets.has(destination.split("/", 2).join("/")));
   const files = mounts.findIndex(({ type }) => type === "bind");
@@ -281,7 +298,7 @@ function pidsShare(): number {
 /** Returns the path of this machine's init program for containers. Throws `precondition` if there is none. */
 async function findInitProgram(): Promise<string> {
   for (const path of INIT_PROGRAMS) {
-    const info = await Deno.stat(path).catch(() => undefined); // not installed
+    const info = await Deno.stat(path).catch(() => undefined); // the program is not installed
     if (info?.isFile) return path;
   }
   throw new RuntimeError(

@@ -5,9 +5,12 @@ import { ipv4Number, networkBase } from "../lib/ipv4.ts";
 import { isPrivateAddress } from "../network/private_address.ts";
 import { includesPort, type NetworkRules, parseCidr } from "../network/rules.ts";
 
-/** Number of characters of a host's resolv.conf that are used. */
+/** Maximum number of characters that are read from the host's resolv.conf. */
 const MAX_LENGTH = 64 << 10;
-/** File in which systemd-resolved lists its upstream name servers. Its /etc/resolv.conf has only a loopback address. */
+/**
+ * File in which systemd-resolved lists its upstream name servers. With systemd-resolved, /etc/resolv.conf
+ * lists only a loopback address.
+ */
 const UPSTREAM_RESOLV_CONF = "/run/systemd/resolve/resolv.conf";
 /** Maximum number of name servers in resolv.conf that C libraries use. */
 const MAX_NAMESERVERS = 3;
@@ -17,21 +20,29 @@ const DNS_PORT = 53;
 
 /** How the host resolves names. */
 export interface HostResolvers {
-  /** Content of its /etc/resolv.conf. */
+  /** Content of the host's /etc/resolv.conf. */
   own: string;
   /** Content of {@linkcode UPSTREAM_RESOLV_CONF}; empty without systemd-resolved. */
   upstream: string;
-  /** Those of its IP addresses that the two files name. Containers cannot reach name servers there. */
+  /**
+   * The host's own IP addresses that either file lists as name servers. Containers cannot reach name servers
+   * at these addresses.
+   */
   addresses: readonly string[];
 }
 
-/** What the resolv.conf of a container depends on, besides the host. */
+/**
+ * The container settings that determine a container's resolv.conf, together with the host's configuration.
+ */
 export interface ResolvConfOptions {
-  /** Name servers; empty or absent means the host's. {@linkcode HOST_GATEWAY} stands for the agent's. */
+  /**
+   * Name servers. If empty or absent, the host's name servers are used. {@linkcode HOST_GATEWAY} stands for
+   * the agent's name server.
+   */
   dns?: readonly string[];
-  /** Search domains; empty or absent means the host's, and `.` none. */
+  /** Search domains. If empty or absent, the host's search domains are used. `.` means none. */
   dnsSearch?: readonly string[];
-  /** Address at which the container reaches the host, and the node's name server. */
+  /** Address at which the container reaches the host and the agent's name server. */
   gateway?: string;
   networkMode?: NetworkMode;
   networkRules?: NetworkRules;
@@ -41,12 +52,15 @@ export async function readHostResolvers(): Promise<HostResolvers> {
   const read = async (path: string) => (await readIfExists(path) ?? "").slice(0, MAX_LENGTH);
   const [own, upstream] = await Promise.all(["/etc/resolv.conf", UPSTREAM_RESOLV_CONF].map(read));
   const servers = [own, upstream].flatMap((text) => parseResolvConf(text).servers);
-  // The listing takes longer with each container's interface.
+  // List the host's interfaces only if necessary, because the listing gets slower with every container.
   const addresses = servers.some(mayBeOwn) ? Deno.networkInterfaces().map(({ address }) => address) : [];
   return { own, upstream, addresses: addresses.filter((address) => servers.includes(address)) };
 }
 
-/** Reports whether a name server that containers would use may be on this machine. The kernel binds no socket to another's address. */
+/**
+ * Returns whether a name server address that containers would use may belong to this machine. Tests this by
+ * binding a socket, which the kernel allows only for local addresses.
+ */
 function mayBeOwn(server: string): boolean {
   if (!isUsable(server)) return false;
   try {
@@ -57,16 +71,22 @@ function mayBeOwn(server: string): boolean {
   }
 }
 
-/** Reports whether containers can use the address of a name server, unless it is the host's. */
+/**
+ * Returns whether a name server address is an IPv4 address outside 127.0.0.0/8 and 0.0.0.0/8. Containers can
+ * use such an address unless it belongs to the host.
+ */
 function isUsable(server: string): boolean {
   return isIPv4(server) && !/^(127|0)\./.test(server);
 }
 
-/** Returns the resolv.conf of a container, with the host's search domains and options. With the host's network, it is the host's. */
+/**
+ * Returns the content of a container's resolv.conf, with the host's search domains and options. A container
+ * on the host's network gets the host's resolv.conf, unless it sets name servers.
+ */
 export function containerResolvConf(host: HostResolvers, container: ResolvConfOptions): string {
   const { dns = [], dnsSearch = [], gateway = "127.0.0.1", networkMode, networkRules } = container;
   if (networkMode?.type === "host" && dns.length === 0) {
-    // The last such line applies.
+    // Append the search domains. The last `search` line in the file wins.
     return dnsSearch.length === 0 ? host.own : `${host.own}\nsearch ${dnsSearch.join(" ")}\n`;
   }
   const { search, options } = parseResolvConf(host.own);
@@ -79,15 +99,17 @@ export function containerResolvConf(host: HostResolvers, container: ResolvConfOp
       ...networkRules?.isInternetOnly || dnsSearch.length > 0 ? [] : search,
       ...dnsSearch.filter((domain) => domain !== "."),
     ],
-    // The servers after the agent's know less than it.
+    // Drop the option `rotate` if the agent's name server comes first, because the other servers cannot
+    // resolve all the names that the agent can.
     ["options", ...options.filter((option) => option !== "rotate" || servers[0] !== gateway)],
   ];
   return lines.filter((words) => words.length > 1).map((words) => `${words.join(" ")}\n`).join("");
 }
 
 /**
- * Returns the name servers of a container. Unless it has its own, the first is the agent's, which resolves as the host does. Those of
- * the host that the container can reach follow, for the time in which no agent runs.
+ * Returns the name servers of a container. Unless the container sets its own, the first is the agent's name
+ * server, which resolves names as the host does. The host's name servers that the container can reach follow,
+ * as a fallback while no agent runs.
  */
 function containerServers(
   host: HostResolvers,
@@ -98,7 +120,8 @@ function containerServers(
     parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
       .filter((server) => !(networkRules?.isInternetOnly && isPrivateAddress(server)))
   );
-  // Not systemd-resolved's upstream servers: musl asks all at once, and they would deny the names of a VPN.
+  // Leave out systemd-resolved's upstream servers. musl queries all servers at once, and the upstream servers
+  // would answer that the names of a VPN do not exist.
   if (allowsQueries(networkRules, gateway)) return [gateway, ...own];
   return [own, upstream].find((servers) => servers.length > 0) ?? [gateway];
 }
@@ -112,14 +135,17 @@ function allowsQueries(rules: NetworkRules | undefined, server: string): boolean
   }) ?? true;
 }
 
-/** Parses a resolv.conf as C libraries do (resolv.conf(5)). `servers` are at most three IP addresses, link-local ones with their zone. */
+/**
+ * Parses a resolv.conf as C libraries do (resolv.conf(5)). `servers` has at most three IP addresses. A
+ * link-local address includes its zone.
+ */
 export function parseResolvConf(text: string): { servers: string[]; search: string[]; options: string[] } {
   const servers: string[] = [];
   const options: string[] = [];
   let search: string[] = [];
   for (const line of text.split("\n")) {
     const [keyword, ...values] = line.replace(/[#;].*/, "").trim().split(/\s+/);
-    // `isIP` refuses some names of interfaces.
+    // Remove the zone (`%eth0`) first, because `isIP` rejects some interface names.
     if (keyword === "nameserver" && isIP(values[0]?.replace(/%.+/, "") ?? "") !== 0) servers.push(values[0]);
     // The last `search` or `domain` line applies; "." means no search domain.
     if (keyword === "search" || keyword === "domain") search = values.filter((value) => value !== ".");

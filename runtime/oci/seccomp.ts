@@ -85,7 +85,7 @@ const CLONE_NAMESPACES = 0x7e020000;
 const PERSONALITIES = [0x0, 0x8, 0x20000, 0x20008, 0xffffffff];
 
 const ARCHITECTURES: Record<Architecture, readonly string[]> = {
-  // Without x32, which hardly any kernel supports and which makes the filter slower to compile.
+  // The x32 ABI is left out, because hardly any kernel supports it and it makes the filter slower to compile.
   x86_64: ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"],
   aarch64: ["SCMP_ARCH_ARM", "SCMP_ARCH_AARCH64"],
 };

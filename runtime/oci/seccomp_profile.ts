@@ -1,6 +1,9 @@
 import type { Architecture, SpecSeccomp, SpecSyscall } from "./seccomp.ts";
 
-/** Maximum size of a seccomp profile, bytes; Docker's own has 16 KiB. A request beyond the limit gets `invalid_argument`. */
+/**
+ * Maximum size of a seccomp profile, in bytes. Docker's own profile has 16 KiB. A request beyond the limit
+ * gets `invalid_argument`.
+ */
 export const MAX_SECCOMP_BYTES = 65_536;
 
 /** Condition in the `includes` or `excludes` of a seccomp rule, in Docker's format. */
@@ -20,7 +23,7 @@ interface Rule extends Omit<SpecSyscall, "names"> {
   excludes?: Condition;
 }
 
-/** A seccomp profile in Docker's format, which extends that of the OCI runtime spec. */
+/** A seccomp profile in Docker's format, which extends the format of the OCI runtime spec. */
 export interface SeccompProfile extends Partial<Omit<SpecSeccomp, "syscalls">> {
   defaultAction: string;
   archMap?: { architecture: string; subArchitectures?: string[] }[];
@@ -55,8 +58,8 @@ export function parseSeccompProfile(text: string): SeccompProfile {
 }
 
 /**
- * Converts a seccomp profile from Docker's format to that of the OCI runtime spec. Keeps only the rules that apply to the
- * container's capabilities and to this machine's architecture and kernel.
+ * Converts a seccomp profile from Docker's format to the format of the OCI runtime spec. Keeps only the rules
+ * that apply to the container's capabilities and to this machine's architecture and kernel.
  */
 export function seccompFilter(
   profile: SeccompProfile,

@@ -4,12 +4,21 @@ const ALLOW = "SCMP_ACT_ALLOW";
 const [ENOSYS, EOPNOTSUPP] = [38, 95];
 /** The bits S_ISUID and S_ISGID of a mode. */
 const SET_ID = 0o6000;
-/** The bit of a mode that the types S_IFCHR and S_IFBLK have, and no other that mknod(2) creates. */
+/**
+ * The mode bit that marks a device file. S_IFCHR and S_IFBLK have this bit, and no other file type that
+ * mknod(2) creates does.
+ */
 const DEVICE = 0o20000;
-/** The flags O_CREAT and __O_TMPFILE of open(2), without which it ignores its mode. */
+/**
+ * The flags O_CREAT and __O_TMPFILE of open(2). Without one of these flags, open(2) ignores its mode
+ * argument.
+ */
 const CREATES = 0o100 | 0o20000000;
 
-/** System calls that set a mode. Each is allowed if, for one of its pairs, the argument with that index has none of those bits. */
+/**
+ * System calls that set a file mode, each with pairs of an argument index and forbidden bits. A call is
+ * allowed if, for at least one pair, the argument at that index has none of the bits.
+ */
 const CHECKED: Readonly<Record<string, readonly (readonly [index: number, bits: number])[]>> = {
   chmod: [[1, SET_ID]],
   fchmod: [[1, SET_ID]],
@@ -23,8 +32,9 @@ const CHECKED: Readonly<Record<string, readonly (readonly [index: number, bits: 
 };
 
 /**
- * System calls whose arguments a filter cannot read, with the error after which programs do without them. Extended attributes hold
- * file capabilities, and ACLs, which can make a setgid file executable.
+ * System calls that are blocked because a seccomp filter cannot read their arguments, each with the errno
+ * that makes programs fall back. Extended attributes are included because they hold file capabilities and
+ * ACLs, and an ACL can make a setgid file executable.
  */
 const REFUSED: Readonly<Record<string, number>> = {
   openat2: ENOSYS,
@@ -34,12 +44,16 @@ const REFUSED: Readonly<Record<string, number>> = {
   setxattrat: EOPNOTSUPP,
 };
 
-/** System calls with which the kernel creates files past any filter: those of io_uring, and the copies of an overlay. */
+/**
+ * System calls that let the kernel create files without passing any seccomp filter: through io_uring, or
+ * through the copy-up of an overlay mount.
+ */
 const UNFILTERED = ["io_uring_setup", "mount", "fsopen"];
 
 /**
- * Returns a seccomp filter that also forbids setuid and setgid bits, file capabilities and device files, much like systemd's
- * `RestrictSUIDSGID=`. Returns undefined if the given filter is missing, or allows too much for that.
+ * Returns a seccomp filter that also forbids setuid and setgid bits, file capabilities and device files, much
+ * like systemd's `RestrictSUIDSGID=`. Returns undefined if the given filter is missing, or is too permissive
+ * to enforce these restrictions.
  */
 export function withoutSetuid(filter: SpecSeccomp | undefined): SpecSeccomp | undefined {
   if (filter === undefined || permits(filter.defaultAction)) return undefined;

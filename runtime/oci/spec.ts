@@ -13,8 +13,9 @@ import type { SpecUser } from "./user.ts";
 export const MIN_MEMORY_BYTES = 6 << 20;
 
 /**
- * Adjustment of the kernel's score for out-of-memory kills. Without it, containers would inherit that of containerd's shim, which
- * protects them almost completely, so that the kernel would kill the node's own services instead.
+ * A container's `oom_score_adj`, which adjusts the kernel's choice of a process to kill when memory runs out.
+ * Without it, containers would inherit the value of containerd's shim, which protects them almost completely,
+ * and the kernel would kill the node's own services instead.
  */
 export const OOM_SCORE_ADJ = 100;
 
@@ -24,13 +25,13 @@ export const MAX_ARGUMENT_BYTES = 1 << 20;
 /** PATH of a container whose image does not set it. */
 const DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/** Default size of /dev/shm, bytes, as in Docker. */
+/** Default size of /dev/shm, in bytes, as in Docker. */
 export const DEFAULT_SHM_BYTES = 67_108_864;
 
-/** Period of the CPU quota, microseconds; the kernel's default. */
+/** Period of the CPU quota, in microseconds. This is the kernel's default. */
 const CPU_PERIOD_US = 100_000;
 
-/** Minimum CPU quota that the kernel accepts, microseconds. */
+/** Minimum CPU quota that the kernel accepts, in microseconds. */
 const MIN_CPU_QUOTA_US = 1_000;
 
 /** CPU quota that means no limit. */
@@ -93,18 +94,22 @@ export interface OciOptions {
   /** Whether the container may use more CPU time than `milliCpus` while CPUs are idle. */
   usesIdleCpus?: boolean;
   memoryBytes: number;
-  /** Size below which the kernel reclaims the container's memory only as a last resort. None by default. */
+  /**
+   * Memory usage in bytes below which the kernel reclaims the container's memory only as a last resort. None
+   * by default.
+   */
   memoryReservationBytes?: number;
   /**
-   * Fraction of the containers' memory that is reserved for this one; none by default. The kernel kills the largest process, and
-   * subtracts this much from the size of the container's.
+   * Fraction of all containers' memory that is reserved for this container; none by default. When memory runs
+   * out, the kernel kills the largest process, and counts this container's processes as smaller by the
+   * reserved amount.
    */
   reservedMemoryShare?: number;
-  /** Size of /dev/shm, bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
+  /** Size of /dev/shm, in bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
   shmBytes?: number;
   /** Limit of processes and threads; {@linkcode SpecContext.pidsShare} by default. */
   pidsLimit?: number;
-  /** Whether the default soft limit of open files is the hard one, as in Docker. */
+  /** Whether the soft limit of open files defaults to the hard limit, as in Docker. */
   hasAllOpenFiles?: boolean;
   /**
    * Soft and hard limit of open files per process. By default, the soft limit is 1,024, and programs can raise it to
@@ -117,9 +122,15 @@ export interface OciOptions {
   ulimits?: readonly Ulimit[];
   /** Kernel parameters (sysctls) of the container's namespaces, in addition to the default ones. */
   sysctls?: Readonly<Record<string, string>>;
-  /** Absent for a network of its own. With the host's, it must have no user namespace. */
+  /**
+   * Absent if the container has its own network. A container on the host's network must not have a user
+   * namespace.
+   */
   networkMode?: NetworkMode;
-  /** Namespaces that it shares with the host. With any, it must have no user namespace. */
+  /**
+   * Namespaces that the container shares with the host. A container that shares any must not have a user
+   * namespace.
+   */
   hostNamespaces?: readonly HostNamespace[];
 }
 
@@ -138,7 +149,7 @@ export interface SpecContext {
   /** Lowest `oom_score_adj` that the runtime can set; by default 0, which needs no privilege. */
   minOomScoreAdj?: number;
   hostFiles: HostFiles;
-  /** Disks with the container's files; required for a throughput limit. */
+  /** Disks that hold the container's files. Required for a disk throughput limit. */
   disks?: readonly BlockDevice[];
   /** Name of a loaded AppArmor profile, or `unconfined`; absent without AppArmor. */
   appArmorProfile?: string;
@@ -165,7 +176,7 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
   if (args.length === 0 || args[0] === "") {
     throw invalid(request.id, "the image names no command, and none is given");
   }
-  // The runtime adds HOME for the user of each process.
+  // HOME is not set here, because the runtime adds it for the user of each process.
   const env = mergeEnv(
     [
       `PATH=${DEFAULT_PATH}`,
@@ -241,7 +252,8 @@ function containerMounts(
     source,
     options,
   });
-  // The files can be on a file system such as /run, whose options a user namespace may not clear.
+  // Set all restrictive flags. The source can be on a file system such as /run, whose mount flags cannot be
+  // cleared in a user namespace.
   const bind = (destination: string, source: string) =>
     mount(destination, "bind", ["bind", "rprivate", ...noExec], source);
   return [
@@ -264,8 +276,9 @@ function containerMounts(
 }
 
 /**
- * Returns the cgroup settings for a container's limits. The CPU quota is the limit of its CPU time. The CPU shares are its weight
- * while containers compete for CPUs. `disks` have the container's files, and are required for a throughput limit.
+ * Returns the cgroup settings for a container's limits. The CPU quota limits the container's CPU time. The
+ * CPU shares are the container's weight while containers compete for CPUs. `disks` hold the container's
+ * files, and are required for a throughput limit.
  */
 function resources(
   limits: OciOptions,
@@ -278,7 +291,7 @@ function resources(
   const quota = Math.round(limits.milliCpus * CPU_PERIOD_US / 1000);
   const memory: SpecResources["memory"] = { limit: limits.memoryBytes };
   if (limits.memoryReservationBytes !== undefined) memory.reservation = limits.memoryReservationBytes;
-  // This limit covers memory and swap together. With the same value as the memory limit, it disables swap.
+  // `swap` limits memory and swap together. Setting it to the memory limit disables swap.
   if (cgroup.hasSwapAccounting) memory.swap = limits.memoryBytes;
   return {
     devices: (limits.security?.isPrivileged ? ALL_DEVICES : DEFAULT_DEVICES).map((device) => ({ ...device })),
@@ -312,8 +325,9 @@ export function renewedResources(
 }
 
 /**
- * Returns settings that only cgroup v2 has. The CPU weight is proportional to the shares. runc 1.3.2 and later would derive one from the
- * shares that is not, so that a container with twice the CPUs of another would get only 1.7 times its CPU time.
+ * Returns the settings that only cgroup v2 has: a CPU weight that is proportional to the shares. runc 1.3.2
+ * and later would derive a weight that is not proportional, so that a container with twice the CPUs of
+ * another would get only 1.7 times the CPU time.
  */
 function unifiedSettings(shares: number): SpecResources["unified"] {
   return { "cpu.weight": `${Math.max(1, Math.round(shares * MAX_CPU_WEIGHT / MAX_CPU_SHARES))}` };
@@ -462,8 +476,9 @@ export const READONLY_PATHS: readonly string[] = [
 ];
 
 /**
- * Permitted devices: null, zero, full, random, urandom, tty, ptmx, pts/*. These are the devices that
- * the runtime creates in /dev. A container's console is one of pts/*; the device 5:1 is the node's.
+ * Permitted devices: null, zero, full, random, urandom, tty, ptmx, pts/*. These are the devices that the
+ * runtime creates in /dev. The device 5:1 is left out because it is the host's console; a container's console
+ * is one of pts/*.
  */
 export const DEFAULT_DEVICES: SpecResources["devices"] = [
   { allow: false, access: "rwm" },
@@ -521,7 +536,10 @@ export interface SpecMount {
   type: string;
   source: string;
   options: string[];
-  /** Set if the source lies in the layer of an image. `FolderMounts` removes it before a runtime gets the spec. */
+  /**
+   * Set if the mount's source is in the layer of an image. This field is removed before the spec is passed to
+   * a runtime.
+   */
   isOfImage?: true;
 }
 

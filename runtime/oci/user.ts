@@ -49,7 +49,10 @@ export function resolveUser(text: string, files: UserFiles): SpecUser {
   return { uid, gid, additionalGids: [gid] };
 }
 
-/** Adds supplementary groups to a user, each by name or number. Throws `invalid` for a name that the image lacks. */
+/**
+ * Adds supplementary groups to a user, each by name or number. Throws `invalid` for a name that is not in the
+ * image's /etc/group.
+ */
 export function withGroups(
   user: SpecUser,
   { groups, files }: { groups: readonly string[]; files: UserFiles },

@@ -16,37 +16,44 @@ export const LAST_HOST_ID = 1_879_048_191;
  */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
-/** The ranges of ordinary containers, and of those with the setuid filter. The one in between has the users of mirrors. */
+/**
+ * The pools of id ranges for ordinary containers, and for containers with the setuid filter. The single range
+ * between the two pools holds the users of the mirror daemons.
+ */
 const POOLS = {
   ordinary: { first: 0, size: MAX_ID_RANGES },
   filtered: { first: MAX_ID_RANGES + 1, size: 4_000 },
 };
 
-/** An id that no user and no container has. */
+/** A host id that belongs to no user and no container. */
 export const UNMAPPED_ID = firstId(POOLS.filtered.first + POOLS.filtered.size);
 
 /**
- * Reports whether all containers with this first host id have the setuid filter. One without it could otherwise set the bit on an open
- * file that another passes to it.
+ * Returns whether the id range that starts at `firstHostId` is reserved for containers with the setuid
+ * filter. Filtered containers need their own ranges, because an unfiltered container with the same ids could
+ * set the setuid bit on an open file that a filtered container passes to it.
  */
 export function isFilteredRange(firstHostId: number | undefined): boolean {
   return firstHostId !== undefined && firstHostId > LAST_HOST_ID;
 }
 
-/** Assigns a separate range of host user and group ids to each container or group of containers, so that no others share a host user. */
+/**
+ * Assigns a separate range of host user and group ids to each container or group of containers, so that
+ * unrelated containers never share a host user.
+ */
 export class IdRanges {
   readonly #indexes = new Map<string, number>();
-  /** Number of containers by range. */
+  /** Number of containers that use each range, by the range's index. */
   readonly #taken = new Map<number, number>();
-  /** By {@linkcode groupKey}. */
+  /** Index of each container group's range, by {@linkcode groupKey}. */
   readonly #groups = new Map<string, number>();
 
   /**
-   * Returns the first host id of a container's range. Assigns its group's range, or a free one, if the container has none. Throws `exhausted` if no
-   * range is free.
+   * Returns the first host id of a container's range. If the container has no range yet, assigns the range of
+   * its group, or a free range. Throws `exhausted` if no range is free.
    *
-   * A container that is recreated usually gets the same range again, because the search for a free range starts at a hash of its
-   * id.
+   * A container that is recreated usually gets the same range again, because the search for a free range
+   * starts at a hash of the container's id.
    */
   take(containerId: string, group?: string, { isFiltered = false } = {}): number {
     const own = this.#indexes.get(containerId);
@@ -104,7 +111,10 @@ function firstId(index: number): number {
   return FIRST_HOST_ID + index * IDS_PER_CONTAINER;
 }
 
-/** A group has one range in each pool. */
+/**
+ * Returns the key of a container group's id range. A group has a separate range in the ordinary pool and in
+ * the filtered pool.
+ */
 function groupKey(group: string, isFiltered: boolean): string {
   return `${group} ${isFiltered}`;
 }

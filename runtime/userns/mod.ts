@@ -12,7 +12,10 @@ import { IDS_PER_CONTAINER } from "./id_ranges.ts";
 import type { MountCalls, OpenNamespace } from "./mount_calls.ts";
 import type { SecondMount } from "./second_mounts.ts";
 
-/** Name of the directory in which {@linkcode UserNamespaces.enable} tries a mount; not a valid container id. */
+/**
+ * Name of the directory in which {@linkcode UserNamespaces.enable} makes a test mount. No container can have
+ * this id.
+ */
 const PROBE = ".probe";
 
 /** Owner id (uid and gid) on disk of files that the host's root creates in a layer, such as overlayfs' whiteouts. */
@@ -83,8 +86,9 @@ export class UserNamespaces {
   }
 
   /**
-   * Returns the file at which {@linkcode mount} makes the user namespace of a container available to its runtime. A path such as
-   * `/proc/PID/fd/N` would not do: runc 1.1.15 takes it for the namespace of that process, and rejects the spec's id mappings.
+   * Returns the file at which {@linkcode mount} makes a container's user namespace available to the runtime.
+   * A path such as `/proc/PID/fd/N` would not work: runc 1.1.15 mistakes it for the namespace of that
+   * process, and rejects the spec's id mappings.
    */
   namespaceFile(id: string): string {
     return `${this.mountDir(id)}/userns`;
@@ -137,7 +141,8 @@ export class UserNamespaces {
     const dir = `${this.#dir}/${id}`;
     try {
       const paths = Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`);
-      // All first, because a copy of the node's root contains the other mount points.
+      // Unmount everything before removing any mount point, because a bind mount of the host's root directory
+      // contains the other mount points.
       for (const path of paths) this.#calls.unmountCopy(path);
       // Not recursive: if a directory is still mounted, the removal must fail instead of deleting the layers.
       for (const path of paths) Deno.removeSync(path);
