@@ -4,7 +4,10 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { parseCopies, parseVolumeSize } from "../parse/mounts.ts";
 import { booleanOf, entriesOf, entryOf, invalid, parsedBy, type Value } from "./value.ts";
 
-/** Reads `x-hypercore` of a volume's definition into the template whose last mount is that volume. */
+/**
+ * Reads the `x-hypercore` settings of a volume definition into `template`. The volume must be the template's
+ * last mount.
+ */
 export function readVolumeCopies(definition: Value, template: VmSpawnRequest): void {
   for (const [key, value] of entriesOf(entryOf(definition, "x-hypercore"))) {
     if (key === "copies") {
@@ -17,7 +20,10 @@ export function readVolumeCopies(definition: Value, template: VmSpawnRequest): v
   }
 }
 
-/** Gives services that share volumes, and so fail over together, the highest copies and min_copies that one asks for. */
+/**
+ * Gives all services that share volumes the highest `copies` and `min_copies` that any of them requests,
+ * because these services fail over together.
+ */
 export function shareCopies(templates: readonly VmSpawnRequest[]): void {
   for (const { members } of groupsOf(templates, requestedVolumes)) {
     for (const key of ["volumeCopies", "volumeMinCopies"] as const) {

@@ -17,7 +17,7 @@ import { incidentJson, incidentsText, readIncidents } from "../../output/inciden
 import { changesJson } from "./rollout/rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
 
-/** Number of incidents that are shown. */
+/** Maximum number of incidents that `hypercore apps APP` shows. */
 const INCIDENTS = 10;
 
 /** Runs `hypercore apps [APP]`. Prints all applications, or the services, revisions and incidents of one. */
@@ -30,7 +30,8 @@ export async function apps(
   const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
   const { applications } = await api.client(AppService).list({ application }).catch(api.failure(action));
   if (application === undefined) {
-    // On standard error, because scripts read the table from its first line.
+    // Print the cluster's status on standard error, because scripts expect the table on the first line of
+    // standard output.
     if (!options.json) await io.err(situationText(await readSituation(api)));
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
@@ -81,7 +82,10 @@ function statusText(
   );
 }
 
-/** Returns the lines about the volumes of applications that are mirrored, or went back to a backup. Like volumes share a line. */
+/**
+ * Returns status lines for the applications' volumes that are mirrored or were restored from a backup.
+ * Volumes with the same status share a line.
+ */
 function volumeLines(applications: readonly AppState[]): string[] {
   const restores = applications.flatMap(({ name, services }) =>
     mergeSentences(Array.from(
@@ -105,7 +109,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
   );
 }
 
-/** Returns a line for each service whose tag has moved in its registry. */
+/** Returns a line for each service whose image tag now points to a newer image in the registry. */
 function imageLines({ services }: AppState): string[] {
   return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
     `a newer ${service.image} exists; to update, run this in the project's directory: hypercore up --pull always --no-deps ${service.name}`

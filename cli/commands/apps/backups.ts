@@ -38,7 +38,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   return exitCode.ok;
 }
 
-/** Runs `hypercore backups APP`. Prints its restore points, oldest first. */
+/** Runs `hypercore backups APP`. Prints the application's restore points, oldest first. */
 export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const { moments, unreachable, offsite, coveredFolders } = await restorePoints(application, {
@@ -61,11 +61,17 @@ export async function backups(given: string | undefined, options: Options, io: I
   return exitCode.ok;
 }
 
-/** A service that lacks its path advises creating it, which would start the service without its restored files. */
+/**
+ * Advice after a restore that leaves a mounted path missing. The service's own error suggests creating the
+ * path, which would start the service without the restored files.
+ */
 const RENAMED_PATH_ADVICE =
   'If a mounted path was added or renamed after this backup, do not create it. Run "hypercore up" to deploy the restored Compose file.';
 
-/** Runs `hypercore restore APP`. Fails also if the data is restored, but a path cannot be read or a service does not serve. */
+/**
+ * Runs `hypercore restore APP`. Also fails if the data was restored, but a path is unreadable or a service
+ * does not become ready.
+ */
 export async function restore(
   given: string | undefined,
   options: Options & { yes?: true },
@@ -77,7 +83,7 @@ export async function restore(
   const { atMs, unchanged, problems, stoppedServices, advice, ...response } = await call(
     (apps, call) => apps.restore(request, call),
     {
-      // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
+      // Used only for a broken connection or Ctrl-C. Errors from the agent already say what failed.
       action:
         `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,
       options,
@@ -120,8 +126,9 @@ export async function restore(
 }
 
 /**
- * Asks before a restore replaces managed directories, and if the restore point records no images. Returns these directories, and the
- * request for the restore point that the user has seen.
+ * Asks for confirmation if a restore would replace managed directories, or if the restore point records no
+ * images. Returns the affected directories, and a request for exactly the restore point that the user was
+ * shown.
  */
 async function confirmRestore(application: string, options: Options & { yes?: true }, io: Io) {
   const action = `Cannot restore "${application}"`;
@@ -170,7 +177,10 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   };
 }
 
-/** Lists the restore points on the nodes. Lists the offsite ones instead on request, on a single machine, or if no other is old enough. */
+/**
+ * Lists the restore points on the nodes. Lists the offsite restore points instead if the user asks for them,
+ * if the cluster is a single machine, or if no local one is old enough.
+ */
 function restorePoints(application: string, context: { action: string; options: Options; io: Io }) {
   const { options } = context;
   const fits = ({ atMs }: AppMoment) => atMs <= (options.at || Infinity);
@@ -187,7 +197,10 @@ function restorePoints(application: string, context: { action: string; options: 
   }, context);
 }
 
-/** Runs `hypercore acknowledge APP`. Prints the names of the volumes whose restore was announced. */
+/**
+ * Runs `hypercore acknowledge APP`. Dismisses the notices about restored volumes, and prints the names of
+ * these volumes.
+ */
 export async function acknowledge(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const { volumes } = await call((apps, call) => apps.acknowledge({ application }, call), {
@@ -206,7 +219,7 @@ export async function acknowledge(given: string | undefined, options: Options, i
   return exitCode.ok;
 }
 
-/** Makes a call without a time limit. `action` begins the message of an error. */
+/** Calls `AppService` without a timeout. `action` is the prefix of error messages. */
 async function call<T>(
   work: (apps: Client<typeof AppService>, call: CallOptions) => Promise<T>,
   { action, options, io }: { action: string; options: Options; io: Io },

@@ -12,7 +12,9 @@ import { build } from "./images/prepare.ts";
 import { readProject, selectServices } from "./project/read_project.ts";
 import { printDone } from "../../output/done.ts";
 
-/** What a build can reach outside its project. The rest needs consent only once a service runs. */
+/**
+ * The kinds of external access that a build can make. The other kinds need consent only when a service runs.
+ */
 const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];
 
 interface BuildOptions extends ClientOptions, ConsentOptions {
@@ -23,7 +25,10 @@ interface BuildOptions extends ClientOptions, ConsentOptions {
   withDependencies?: true;
 }
 
-/** Runs `hypercore build [SERVICE…]`. Builds images on this machine and sends them to the cluster. Changes nothing that runs. */
+/**
+ * Runs `hypercore build [SERVICE…]`. Builds images on this machine and sends them to the cluster. Running
+ * services are not affected.
+ */
 export async function buildServices(given: readonly string[], flags: BuildOptions, io: Io): Promise<number> {
   const options = { ...flags, pull: undefined };
   const project = await readProject({ ...options, services: given }, io);
@@ -54,7 +59,10 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   return exitCode.ok;
 }
 
-/** Adds the flags after those of the Compose file, which they override, and before the context. */
+/**
+ * Adds the command-line flags to a build. They go before the context, and after the flags from the Compose
+ * file so that they take precedence.
+ */
 function withFlags(build: ImageBuild, { buildArg = [], cache, pull }: BuildOptions): ImageBuild {
   const flags = [
     ...buildArg.flatMap((each) => ["--build-arg", each]),

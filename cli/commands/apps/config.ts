@@ -36,7 +36,7 @@ export async function config(given: readonly string[], options: ConfigOptions, i
   const { output } = options;
   if (output === undefined) await io.out(text);
   else {
-    // It has the values of all variables, passwords too.
+    // Keep the file private: it contains the values of all variables, including passwords.
     await Deno.writeTextFile(resolve(io.cwd(), output), text, { mode: 0o600 }).catch((cause) => {
       throw new CommandError(`Cannot write "${printable(output)}": ${fileProblem(cause)}`, exitCode.failed, {
         cause,
@@ -50,6 +50,6 @@ function fileText(file: ResolvedFile, format: ConfigOptions["format"]): string {
   const escape = (_key: string, value: unknown) =>
     typeof value === "string" ? value.replaceAll("$", () => "$$") : value;
   const json = JSON.stringify(file, escape, 2);
-  // Compose also reads some scalars as YAML 1.1 does, such as 0440.
+  // Quote strings for YAML 1.1 too, because Compose reads some scalars, such as 0440, by those rules.
   return format === "json" ? `${json}\n` : stringify(JSON.parse(json), { compat: "yaml-1.1", lineWidth: 0 });
 }

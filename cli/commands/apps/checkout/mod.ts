@@ -1,6 +1,7 @@
 /**
- * `hypercore checkout`: brings a project into a folder. new_home.ts makes that its home, and stored_files.ts writes what no volume has.
- * See docs/guides/files.md.
+ * `hypercore checkout`: writes a deployed project to a local directory. new_home.ts makes this node the
+ * application's home node, and stored_files.ts writes the files that are not in a volume. See
+ * docs/guides/files.md.
  */
 
 import { resolve } from "node:path";
@@ -26,7 +27,10 @@ import { isRootOnNode } from "../deployment/root.ts";
 import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
 import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
 
-/** Runs `hypercore checkout APP [FOLDER]`. A folder that root names on a node becomes the application's home, if it has one. */
+/**
+ * Runs `hypercore checkout APP [FOLDER]`. If root names a directory on a node and the application has a home
+ * node, this node becomes the new home node.
+ */
 export async function checkout(
   application: string,
   given: string | undefined,
@@ -47,7 +51,7 @@ export async function checkout(
   const root = new RootAccess(options.dataDir, application);
   const isNewHome = home !== undefined && known.folders?.home !== undefined;
   if (isNewHome) requireClosedFolder(home.folder, { root, action });
-  // Its folders outlive an application, but its stored files do not.
+  // Managed directories outlive a removed application, but the stored project files do not.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;
@@ -76,7 +80,10 @@ export async function checkout(
   return exitCode.ok;
 }
 
-/** Asks at a terminal whether the project's path on its present home node becomes its home on this node. Returns that path if so. */
+/**
+ * Asks at a terminal whether this node should become the home node, using the same project path as the
+ * current home node. Returns that path if the user agrees.
+ */
 async function offerKnownPath(
   application: string,
   { known, io }: { known: GetFoldersResponse; io: Io },
@@ -91,7 +98,10 @@ async function offerKnownPath(
   return await isConfirmed(question, io) ? home.folder : undefined;
 }
 
-/** Writes the stored files, unless the new home has its own. Returns the lines of the report. */
+/**
+ * Writes the stored project files, unless the new project directory already has files. Returns the lines of
+ * the report.
+ */
 async function bringFiles(
   stored: GetProjectResponse | undefined,
   { home, checkout }: { home: NewHome | undefined; checkout: Checkout },

@@ -1,4 +1,4 @@
-/** Makes a folder of this node the home of an application, without a deployment. Each step can be repeated. */
+/** Makes this node the home node of an application, without a deployment. Each step is idempotent. */
 
 import { existsSync, readdirSync, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";
@@ -22,29 +22,38 @@ import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts"
 import { lacksFiles } from "../mounts/left_files.ts";
 import type { Checkout } from "./stored_files.ts";
 
-/** Time for which the command waits while no data is on its way, milliseconds. A failover may have to come first. */
+/**
+ * How long the command waits while no data is being transferred, in milliseconds. Long enough for a failover
+ * to happen first.
+ */
 const PATIENCE_MS = 180_000;
 const POLL_MS = 500;
 
-/** What {@linkcode takeHome} does. */
+/** The plan for making this node an application's home node. {@linkcode takeHome} carries it out. */
 export interface NewHome {
   readonly node: string;
-  /** Absolute, without symbolic links. */
+  /** Absolute path of the new project directory, without symbolic links. */
   readonly folder: string;
-  /** Whether a volume has the whole folder. */
+  /** Whether the whole project directory is a managed directory. */
   readonly isCovered: boolean;
-  /** Whether it exists as a plain folder with files, which stay; or as an empty one. */
+  /** Whether the project directory already exists as a plain directory with files. Those files are kept. */
   readonly hasFiles: boolean;
   readonly isEmpty: boolean;
-  /** The application's record afterwards. */
+  /** The application's directory record as it will be after the change of home node. */
   readonly record: AppFolders;
-  /** The covered folders, and the volumes that other applications share. */
+  /**
+   * The volumes to mount on this node: the managed directories, and the volumes shared with other
+   * applications.
+   */
   readonly mounts: readonly { path: string; volume: string; isShared?: boolean }[];
-  /** The other paths at which this node has mounted them so far. */
+  /** Paths at which this node mounted the volumes until now, and which will no longer be used. */
   readonly formerPaths: readonly string[];
 }
 
-/** Returns undefined for an application that needs no home. Throws {@linkcode CommandError} if a mount would hide files, or cannot be made. */
+/**
+ * Plans making this node the application's home node. Returns undefined if the application needs no home
+ * node. Throws {@linkcode CommandError} if a mount is impossible or would hide files.
+ */
 export async function planNewHome(
   known: GetFoldersResponse,
   checkout: Checkout,
@@ -62,7 +71,8 @@ export async function planNewHome(
     new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
   const root = new RootAccess(options.dataDir, application);
   const present = (await root.covers()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
-  // A path that fails cannot be resolved.
+  // Check for managed directories first, because a path cannot be resolved inside one whose volume is
+  // unavailable.
   const entered = enteredFolder(checkout.folder, present);
   if (entered?.rest) {
     throw refusal(checkout.folder, `it is inside ${entered.path}; choose a directory outside that path`);
@@ -96,7 +106,10 @@ export async function planNewHome(
   return { node, folder, isCovered, hasFiles, isEmpty: exists && !hasFiles, record, mounts, formerPaths };
 }
 
-/** Stores the home, and waits until its paths have the live files. Returns the lines of the report. Throws {@linkcode CommandError}. */
+/**
+ * Records this node as the application's home node, and waits until the managed directories show the live
+ * files. Returns the lines of the report. Throws {@linkcode CommandError}.
+ */
 export async function takeHome(
   { node, folder, mounts, formerPaths }: NewHome,
   checkout: Checkout,
@@ -104,11 +117,11 @@ export async function takeHome(
   const { application, action, interrupt, options, api } = checkout;
   const fail = api.failure(action, interrupt);
   const root = new RootAccess(options.dataDir, application);
-  // Mirrors may have to take over many volumes.
+  // No timeout, because mirrors may have to take over many volumes.
   const call = { ...interrupt.callOptions, timeoutMs: 0 };
   await api.client(AppService).getProject({ application, homeFolder: folder }, call).catch(fail);
   for (const { path, isShared } of mounts) {
-    // As in Docker, only root gets to the files of a volume.
+    // As in Docker, only root can access the files of a shared volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
   }
   await root.allowCovers(mounts, { isAsked: true }).catch(fail);
@@ -139,7 +152,7 @@ async function unavailableVolumes({ application, action, interrupt, api }: Check
   );
 }
 
-/** Returns the lines about the real paths whose files have stayed behind. */
+/** Returns warnings about bind mounts whose files are still on the previous home node. */
 export function lackingPaths({ node, record }: NewHome): string[] {
   const lines = record.rootMounts
     .filter(({ mount, leftAt }) =>
@@ -155,19 +168,24 @@ export function lackingPaths({ node, record }: NewHome): string[] {
   ];
 }
 
-/** Returns a project without what its covered folders bring, and without the files that services write: a copy of those would be stale. */
+/**
+ * Returns the stored project without the files that the managed directories provide, and without the files
+ * that services write, whose stored copies would be stale.
+ */
 export function withoutLiveFiles(project: Project, { folder, record, isCovered }: NewHome): Project {
   const live = [
     ...record.volumes.map(({ path }) => path),
     ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
   ];
   const files = project.files.filter(({ path, service }) =>
-    // With `.:/app`, a Compose file is in a path that a service writes.
+    // Keep a Compose file unless it is in a managed directory. With a mount like `.:/app`, it is inside a
+    // path that a service writes, but must still be written.
     !(service === "" ? record.volumes.map(({ path }) => path) : live).some((each) =>
       isWithin(resolve(folder, path), each)
     )
   );
-  // The others name a path within the folder.
+  // If the project directory is managed, only variables and absolute paths are still missing. All other
+  // entries are inside the directory.
   const missing = project.missing.filter((text) => !isCovered || /^the variable |(^| )\//.test(text));
   return { ...project, files, missing, dataFolders: [] };
 }

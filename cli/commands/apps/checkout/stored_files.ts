@@ -16,16 +16,19 @@ import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { lastPart, merge, withExtracted } from "../../workloads/cp.ts";
 
-/** Folder of a checkout that has the files from outside the project, under their absolute paths. */
+/** Subdirectory of a checkout that holds the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";
 const WRITES_COPY = "to get a copy, run this command without a directory";
-/** Arguments of `find` that clear setuid and setgid bits. Unlike Deno, it reaches the files whose names are not UTF-8. */
+/**
+ * Arguments for `find` that clear setuid and setgid bits. Unlike Deno, `find` can handle file names that are
+ * not UTF-8.
+ */
 const CLEAR_SET_ID = "-type f ( -perm -4000 -o -perm -2000 ) -exec chmod ug-s {} +".split(" ");
 
 /** One run of `hypercore checkout`. */
 export interface Checkout {
   application: string;
-  /** Absolute. */
+  /** Absolute path of the directory to check out to. */
   folder: string;
   /** Prefix of error messages. */
   action: string;
@@ -36,8 +39,9 @@ export interface Checkout {
 }
 
 /**
- * Writes a project's files into a new folder, and returns what is still missing of them. Any token that may deploy the application has
- * chosen the paths and contents, so nothing is written outside that folder. Throws {@linkcode CommandError}.
+ * Writes a project's stored files to a new directory, and returns descriptions of the files that are still
+ * missing. The paths and contents are untrusted, because any token that may deploy the application can choose
+ * them, so nothing is written outside the directory. Throws {@linkcode CommandError}.
  */
 export async function writeStoredFiles(files: readonly ProjectFile[], checkout: Checkout): Promise<string[]> {
   const { application, folder, action, interrupt, options } = checkout;
@@ -45,7 +49,8 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
   const writeAll = async (folder: string) => {
     for (const file of files) missing.push(...await write(file, { ...checkout, folder }));
   };
-  // Whichever agent is called, the workloads of this machine may have a folder around the new one.
+  // If this machine is a node, its workloads may mount a parent of the new directory. That is so even if the
+  // command calls a remote agent.
   const isNode = Deno.uid() === 0 && existsSync(options.dataDir);
   try {
     if (isNode) await new RootAccess(options.dataDir, application).createFolder(folder, writeAll);
@@ -62,7 +67,10 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
   return missing;
 }
 
-/** Returns what an existing folder lacks of the files that the latest deployment has read. */
+/**
+ * Compares an existing directory with the files that the latest deployment read. Returns descriptions of the
+ * files that are missing or differ.
+ */
 export function compareStoredFiles(files: readonly ProjectFile[], folder: string): string[] {
   return files.filter(({ service }) => service === "").flatMap(({ path, data = new Uint8Array() }) => {
     const local = resolve(folder, path);
@@ -74,7 +82,7 @@ export function compareStoredFiles(files: readonly ProjectFile[], folder: string
   });
 }
 
-/** Creates a private folder, and removes it again if `fill` fails. */
+/** Creates a directory that only this user can access, and removes it again if `fill` fails. */
 async function createFolder(folder: string, fill: (folder: string) => Promise<void>): Promise<void> {
   await Deno.mkdir(folder, { mode: 0o700 });
   try {
@@ -85,7 +93,9 @@ async function createFolder(folder: string, fill: (folder: string) => Promise<vo
   }
 }
 
-/** Writes a file or folder. Returns what is still missing of it. */
+/**
+ * Writes one stored file or directory. Returns descriptions of anything that could not be put in its place.
+ */
 async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
   const { path, data, service, uid, gid } = file;
   const { application, folder, api, interrupt: { signal } } = checkout;
@@ -122,7 +132,10 @@ async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
   return missing;
 }
 
-/** Creates the folders around a path within `folder`. Throws if an earlier archive has put a link there. */
+/**
+ * Creates the parent directories of a relative path inside the checkout. Throws if a parent is a file or a
+ * symbolic link, which an earlier archive may have created.
+ */
 async function makeParents(path: string, folder: string): Promise<void> {
   for (const name of dirname(path).split("/")) {
     folder = join(folder, name);
@@ -134,7 +147,7 @@ async function makeParents(path: string, folder: string): Promise<void> {
   }
 }
 
-/** Puts the entry `name` of an archive at `target`, without setuid bits. */
+/** Extracts the entry `name` of an archive to `target`, and clears setuid and setgid bits. */
 function unpack(
   archive: AsyncIterable<{ data: Uint8Array }>,
   { name, target, folder, interrupt: { signal } }: Checkout & { name: string; target: string },

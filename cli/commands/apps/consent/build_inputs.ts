@@ -1,6 +1,7 @@
 /**
- * Gives a builder the files that were checked. Builders open their inputs by path, and walk a context by paths too, so a workload could
- * redirect them with a symbolic link. An input that a workload can write therefore reaches the builder through a private directory.
+ * Ensures that an image builder gets the same files that were checked for consent. Builders open their inputs
+ * and walk a context by path, so a workload could redirect them with a symbolic link. Any input that a
+ * workload can write is therefore passed to the builder through a private directory.
  */
 
 import { basename } from "node:path";
@@ -14,8 +15,12 @@ import { printable } from "../../../output/mod.ts";
 import { type Inquiry, Writers } from "./writers.ts";
 
 /**
- * Runs a command in a new mount namespace. $0 has further options for the mounts. Its arguments are pairs of a descriptor's path and a mount point, then `--` and the command.
- * A descriptor cannot be mounted in another namespace, so the directory is entered by its present name and compared with the descriptor.
+ * Shell script that bind-mounts build contexts and then runs a command. It is run in a new mount namespace.
+ * `$0` holds extra mount options. The arguments are pairs of a file descriptor path and a mount point, then
+ * `--` and the command.
+ *
+ * A descriptor cannot be mounted in another namespace, so the script enters each directory by its current
+ * name and compares it with the descriptor.
  */
 const WITH_CONTEXTS = /* sh */ `set -e
 while [ "$1" != -- ]; do
@@ -30,13 +35,13 @@ while [ "$1" != -- ]; do
 done
 shift; exec "$@"`;
 
-/** A build whose arguments name the checked inputs. */
+/** A build whose arguments point to private copies or mounts of the checked inputs. */
 export interface StagedBuild extends ImageBuild {
-  /** The start of the builder's command line, if the builder needs mounts of its own. */
+  /** Command prefix that runs the builder in a private mount namespace. Absent if no mounts are needed. */
   wrapper?: readonly string[];
 }
 
-/** The inputs of some builds that workloads can write. They are held open from before the first build until disposal. */
+/** Holds open the build inputs that workloads can write, from before the first build until disposal. */
 export class BuildInputs implements AsyncDisposable {
   readonly #held = new AsyncDisposableStack();
   readonly #opened = new Map<BuildInput, OpenedPath>();
@@ -44,7 +49,10 @@ export class BuildInputs implements AsyncDisposable {
 
   private constructor() {}
 
-  /** Throws {@linkcode CommandError} if an input is missing, or has been replaced by a symbolic link. */
+  /**
+   * Opens the inputs that workloads can write. Throws {@linkcode CommandError} if an input is missing, or has
+   * been replaced by a symbolic link.
+   */
   static async open(builds: readonly ImageBuild[], inquiry: Inquiry): Promise<BuildInputs> {
     const all = builds.flatMap(({ inputs = [] }) => inputs);
     const writers = await Writers.of(all.map(({ resolved }) => resolved), inquiry);
@@ -52,7 +60,8 @@ export class BuildInputs implements AsyncDisposable {
     const result = opening.use(new BuildInputs());
     for (const { image, inputs = [], arguments: words } of builds) {
       if (!writers.isNode || !inputs.some(({ resolved }) => writers.couldWriteInside(resolved))) continue;
-      // The builder would look for a Dockerfile that has appeared since, and was not checked.
+      // Fail if no Dockerfile was found. Otherwise the builder could pick up one that was created after the
+      // check.
       const isLocal = inputs.some(({ argument }) => argument === words.at(-1));
       if (isLocal && !words.includes("--file") && !inputs.some(({ role }) => role === "default-dockerfile")) {
         throw new CommandError(
@@ -65,7 +74,7 @@ export class BuildInputs implements AsyncDisposable {
       }
     }
     if (result.#opened.size > 0) {
-      // Workloads may have a mount of /tmp, but not of the data directory.
+      // Root stages the inputs in the data directory, because workloads may have /tmp mounted.
       const dir = Deno.uid() === 0 ? inquiry.options.dataDir : undefined;
       const created = await Deno.makeTempDir({ dir, prefix: "draft-" });
       result.#directory = result.#held.adopt(await Deno.realPath(created), removeAll);
@@ -74,7 +83,10 @@ export class BuildInputs implements AsyncDisposable {
     return result;
   }
 
-  /** Returns a build with private paths for its open inputs. Root mounts the contexts there, and other users get copies. */
+  /**
+   * Returns the build with the open inputs replaced by private paths. For root, the build contexts are
+   * bind-mounted at these paths. For other users, they are copied.
+   */
   async stage(
     build: ImageBuild,
     { isBuildah, signal }: { isBuildah: boolean; signal: AbortSignal },
@@ -89,7 +101,8 @@ export class BuildInputs implements AsyncDisposable {
     for (const [index, input] of inputs.entries()) {
       const opened = this.#opened.get(input)!;
       const isDockerfile = ["dockerfile", "default-dockerfile", "ignore-file"].includes(input.role);
-      // A builder looks for the ignore file of a Dockerfile beside that Dockerfile.
+      // Stage Dockerfiles and ignore files together, because builders look for the ignore file beside the
+      // Dockerfile.
       const parent = `${directory}/${isDockerfile ? "dockerfile" : index}`;
       const staged = `${parent}/${basename(input.resolved.path) || "root"}`;
       await Deno.mkdir(input.role === "context" ? staged : parent, { recursive: true });
@@ -101,7 +114,8 @@ export class BuildInputs implements AsyncDisposable {
       words = words.map((word) => word === argument ? word.slice(0, -text!.length) + staged : word);
     }
     const namespace = ["unshare", "--mount", "--propagation=private", "--"];
-    // Docker can still copy symbolic links with this option, but the kernel follows none. Buildah follows them, inside a chroot.
+    // With nosymfollow, Docker can still copy symbolic links, but the kernel never follows them. Buildah has
+    // to follow links, and does so inside a chroot.
     const mountOptions = isBuildah ? "" : "nosymfollow";
     const wrapper = [...namespace, "sh", "-c", WITH_CONTEXTS, mountOptions, ...mounts, "--"];
     return { ...build, arguments: words, ...mounts.length > 0 && { wrapper } };

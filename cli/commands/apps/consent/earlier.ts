@@ -1,4 +1,7 @@
-/** What the cluster knows about the earlier deployments of a project, where the user's stored consent does not tell. */
+/**
+ * Asks the cluster about a project's earlier deployments, for cases that the user's stored consent does not
+ * settle.
+ */
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -10,10 +13,16 @@ import type { Reach } from "../../../compose/types.ts";
 import type { ProjectKey } from "./state.ts";
 
 const ACTION = "Cannot find out whether the application's name is in use";
-/** Codes of a call that the token may not make, that the node lacks, or that finds no such application. */
+/**
+ * Error codes that count as "no information": the token may not make the call, the node does not implement
+ * it, or the application does not exist.
+ */
 const UNANSWERED = [Code.PermissionDenied, Code.Unimplemented, Code.NotFound];
 
-/** Returns the applications, volumes and networks among `ownIfNew` that the cluster has already, and all secrets. */
+/**
+ * Filters `ownIfNew` down to the applications, volumes and networks that already exist in the cluster.
+ * Secrets are always included.
+ */
 export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
   if (ownIfNew.length === 0) return [];
   const { VolumeService } = await import("../../../../proto/gen/hypercore/v1/volume_pb.ts");
@@ -21,7 +30,8 @@ export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Re
   const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
     sourceRequest?.networks ?? []
   );
-  // A token with a scope cannot list volumes, and the agent keeps it from those of other scopes.
+  // A scoped token cannot list volumes. That is safe, because the agent denies it the volumes of other
+  // scopes.
   const listed = await answerOf(api.client(VolumeService).list({}), api);
   const volumes = listed?.volumes.map(({ name }) => name) ?? [];
   const found: Reach[] = [];
@@ -34,16 +44,22 @@ export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Re
   return found;
 }
 
-/** Reports whether the project's directory is the application's home, or the source of its current revision. */
+/**
+ * Whether the application was deployed from the project's directory: it is the directory on the home node, or
+ * the source of the current revision.
+ */
 export async function isDeployedFrom({ folder, application }: ProjectKey, api: Api): Promise<boolean> {
   if (await hasHomeAt({ folder, application }, api)) return true;
   if (await findApplication(api, application.name) === undefined) return false;
   const stored = await api.client(AppService).getProject({ application: application.name })
-    .catch(() => undefined); // the owner is then asked
+    .catch(() => undefined); // on failure, the user is asked for consent
   return stored?.project?.folder === folder;
 }
 
-/** Returns the paths whose symbolic links are all older than root's latest deployment from the project's directory. */
+/**
+ * Returns the paths whose symbolic links were all created before root last deployed from the project's
+ * directory.
+ */
 export async function linkedBeforeDeployment(
   paths: readonly ResolvedPath[],
   { project, api }: { project: ProjectKey; api: Api },
@@ -54,7 +70,10 @@ export async function linkedBeforeDeployment(
   return paths.filter(({ links }) => links.every((link) => changedAtMs(link) < deployedAtMs));
 }
 
-/** The name of an application that is down stays in use while it has data, which `restore` and `remove --purge` would reach. */
+/**
+ * Whether an application name is taken. The name of a removed application stays taken while data remains,
+ * because `restore` and `remove --purge` would act on that data.
+ */
 async function isNameInUse(
   application: string,
   { volumes, api }: { volumes: readonly string[]; api: Api },
@@ -73,14 +92,17 @@ async function hasHomeAt({ folder, application }: ProjectKey, api: Api): Promise
   return home?.folder === folder && home.nodeId === known?.nodeId;
 }
 
-/** Returns the time of a link's last status change, which no workload can set back, and which a renaming updates too. */
+/**
+ * Returns the time of a symbolic link's last status change. A workload cannot set this time back, and a
+ * rename updates it.
+ */
 function changedAtMs(link: string): number {
   try {
     const { ctime, mtime } = Deno.lstatSync(link);
     // Deno rounds `ctime` down to whole seconds.
     return Math.max(ctime?.getTime() ?? Infinity, mtime?.getTime() ?? 0);
   } catch {
-    return Infinity; // it was removed just now
+    return Infinity; // the link has just been removed
   }
 }
 

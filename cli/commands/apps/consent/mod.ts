@@ -1,6 +1,8 @@
 /**
- * The user's consent to what a project reaches outside itself or its application; see docs/explanations/compose.md. review.ts finds
- * what is new, writers.ts tells whether a workload could have asked for it, and only {@linkcode grantConsent} asks and stores the answer.
+ * Obtains the user's consent to what a project accesses outside its directory or application; see
+ * docs/explanations/compose.md. review.ts finds the new accesses, and writers.ts checks whether a workload
+ * could have written the files that request them. Only {@linkcode grantConsent} asks the user and stores the
+ * answer.
  */
 
 import { shellWord } from "../../../../runtime/lib/text.ts";
@@ -13,9 +15,9 @@ import { type Paragraph, textOf } from "../deployment/question.ts";
 import { type Consent, grantName } from "./review.ts";
 import { statePath } from "./state.ts";
 
-/** The one question of a command. */
+/** The confirmation prompt of a command. A command asks at most once. */
 interface Question {
-  /** All that the question shows, including the reaches of the consents. */
+  /** Everything that the prompt shows, including the accesses that need consent. */
   paragraphs: readonly Paragraph[];
   options: ConsentOptions;
   action: string;
@@ -23,8 +25,9 @@ interface Question {
 }
 
 /**
- * Gets the user's consent, from the flags or at the terminal, and stores it. Returns whether it has asked. Throws
- * {@linkcode CommandError} for a refusal, and {@linkcode UsageError} if it must ask and there is no terminal.
+ * Gets the user's consent, from the flags or at the terminal, and stores it. Returns whether the user was
+ * prompted. Throws {@linkcode CommandError} if the user declines, and {@linkcode UsageError} if a prompt is
+ * needed but there is no terminal.
  */
 export async function grantConsent(consents: readonly Consent[], question: Question): Promise<boolean> {
   const { paragraphs, options, action, io } = question;
@@ -70,7 +73,8 @@ function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
 async function store({ project, granted }: Consent, io: Io): Promise<void> {
   if (granted === undefined) return;
   const path = statePath(project, { kind: "consent", io });
-  // The cluster remembers the mounts of a successful deployment too.
+  // Skip the warning about HOME if only mounts would be stored: the cluster also remembers the mounts of a
+  // successful deployment.
   if (path === undefined && granted.allowed.length === 0) return;
   try {
     if (path === undefined) throw new Error("HOME is not set");

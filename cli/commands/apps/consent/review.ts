@@ -12,31 +12,40 @@ import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
 import { type HostMount, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
 import { type Inquiry, Writers } from "./writers.ts";
 
-/** Key of a folder into which the user has checked the application out. That chooses its name, as `-p` does. */
+/**
+ * Consent key which records that the user checked the application out to this directory. Like `-p`, a
+ * checkout means that the user chose the application's name.
+ */
 const CHECKED_OUT = "checkout";
 
-/** Something that a deployment reaches outside its project or application. */
+/**
+ * Something that a deployment accesses outside its project or application, and whether that needs new
+ * consent.
+ */
 export interface PlannedReach extends Reach {
-  /** Whether the user has not allowed it before. */
+  /** Whether the user has not yet consented to this access. */
   isNew: boolean;
 }
 
 /** What a command needs the user's consent to. */
 export interface Consent {
   readonly project: ProjectKey;
-  /** Everything that the project reaches. */
+  /** Everything that the project accesses outside its directory or application. */
   readonly reaches: readonly PlannedReach[];
-  /** Why `--yes` does not allow the new reaches; absent if it does. */
+  /** The reason why `--yes` is not enough to allow the new accesses. Absent if `--yes` is enough. */
   readonly doubt?: string;
-  /** What is stored once the user agrees; absent if that is stored already. */
+  /** The consent to store once the user agrees. Absent if it equals the stored consent. */
   readonly granted?: StoredConsent;
 }
 
-/** The host paths that root's deployment or job gives its services. */
+/** The host paths that services mount in a deployment or job that root runs. */
 export interface HostMounts {
-  /** Those that the files ask for, and for which the project's directory or earlier consent would otherwise be enough. */
+  /**
+   * The mounts that the Compose files request and that need no other consent, because they are inside the
+   * project directory or were allowed earlier.
+   */
   wanted: readonly (HostMount & { service: string; needsGrant: boolean })[];
-  /** Those of root's latest deployment from this directory. */
+  /** The mounts of root's latest deployment from this directory. */
   deployed: readonly HostMount[];
 }
 
@@ -49,8 +58,9 @@ type Project =
   >;
 
 /**
- * Returns what a command needs consent to. Without `api`, an application whose name the files choose counts as existing.
- * `createsApplication` is false for a command after which that name is still free.
+ * Returns what a command needs the user's consent to. Without `api`, an application that is named by its
+ * Compose files is assumed to exist. `createsApplication` is false for a command that leaves the
+ * application's name unused.
  */
 export async function reviewConsent(
   project: Project,
@@ -82,10 +92,12 @@ export async function reviewConsent(
   const reaches = [
     ...asked,
     ...new Map(escaping.map((each) => [each.path, linkReach(each)])).values(),
-    // In a managed directory whose services write only their data, the project's own paths need no consent, as in a plain one.
+    // Report new mounts only if a workload had the project's source files mounted. If services write only
+    // their data, paths inside a managed directory need no consent, as in a plain directory.
     ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
   ];
-  // A link that is harmless now stays allowed, with this target, once a service can write around it.
+  // Remember links that are harmless now, so that they stay allowed with the same target if a service later
+  // gets write access to their directory.
   const remembered = [
     ...asked,
     ...linked.map(linkReach),
@@ -103,14 +115,17 @@ export async function reviewConsent(
   };
 }
 
-/** Returns the consent that the user gives by checking an application out: the files may name it, and use its volumes and networks. */
+/**
+ * Returns the consent that a checkout implies: the Compose files may name the application, and use its
+ * volumes and networks.
+ */
 export async function checkoutConsent(project: ProjectKey, io: Io): Promise<Consent> {
   const { allowed, mounts } = await readConsent(project, io);
   const added = [CHECKED_OUT, keyOf({ kind: "application", name: project.application.name })];
   return { project, reaches: [], granted: { allowed: [...new Set([...allowed, ...added])], mounts } };
 }
 
-/** Reports whether the user has deployed an application from a folder whose files choose its name. */
+/** Whether the user has already allowed the Compose files in this directory to use the application name. */
 export async function isOwnApplication(
   name: string,
   { folder, io }: { folder: string; io: Io },
@@ -119,7 +134,10 @@ export async function isOwnApplication(
   return allowed.includes(keyOf({ kind: "application", name }));
 }
 
-/** Returns the lines about the reaches. `hasPathRows` leaves out the mounted paths, for a plan that has a row for each. */
+/**
+ * Returns the part of the prompt that lists the external accesses. Set `hasPathRows` to omit the mounted
+ * paths, if the plan already has a row for each.
+ */
 export function consentParagraph({ reaches }: Consent, { hasPathRows = false } = {}): Paragraph {
   const isTaken = reaches.some(({ kind }) => kind === "application");
   return {
@@ -129,14 +147,14 @@ export function consentParagraph({ reaches }: Consent, { hasPathRows = false } =
   };
 }
 
-/** Returns the value of `--grant` that allows a reach. */
+/** Returns the `--grant` value that allows an external access. */
 export function grantName(reach: Reach): string {
   return `${reach.kind}:${shownName(reach)}`;
 }
 
 /**
- * Reports whether a workload could have chosen the application's name by renaming the project's directory. If it could at the first
- * deployment, the stored consent names the application, and the answer stays the same.
+ * Whether a workload could have chosen the application's name by renaming the project directory. If that was
+ * possible at the first deployment, the stored consent names the application, and the result stays true.
  */
 async function mayHaveForgedName(
   project: Project,
@@ -144,7 +162,8 @@ async function mayHaveForgedName(
 ): Promise<boolean> {
   if (project.ownByDirectory.length === 0) return false;
   if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
-  // Links are remembered without a question, so they do not show that the user knows this directory.
+  // Earlier consent shows that the user knows this directory. Consent to links does not, because links are
+  // stored without asking.
   if (stored.mounts.length > 0 || stored.allowed.some((key) => !/^(\[")?link /.test(key))) return false;
   const path = dirname(project.folder);
   const parent = { path, realPath: path, links: [] };
@@ -152,7 +171,10 @@ async function mayHaveForgedName(
   return inquiry.api === undefined || !await isDeployedFrom(project, inquiry.api);
 }
 
-/** Returns the paths whose links were there at root's latest deployment, if that was made by release 0.4.0, which stored neither links nor mounts. */
+/**
+ * If release 0.4.0 made root's latest deployment, returns the paths whose symbolic links already existed
+ * then. That release stored consent for neither links nor mounts.
+ */
 async function linksOfOldRelease(
   paths: readonly ResolvedPath[],
   { project, stored, api, ...command }: Inquiry & { project: Project; stored: StoredConsent },
@@ -174,7 +196,9 @@ function linkReach({ path, realPath }: ResolvedPath): Reach {
   return { kind: "link", name: path, targets: [realPath], usedBy: [] };
 }
 
-/** Returns the mounts that give a service more than the latest deployment or consent has. */
+/**
+ * Returns the mounts that give a service more access than the latest deployment or the stored consent did.
+ */
 function mountReaches({ wanted, deployed }: HostMounts, stored: StoredConsent): Reach[] {
   const earlier = [...deployed, ...stored.mounts];
   const added = wanted.filter(({ path, isReadOnly, needsGrant }) =>
@@ -188,7 +212,7 @@ function mountReaches({ wanted, deployed }: HostMounts, stored: StoredConsent): 
   }));
 }
 
-/** Descriptions of the kinds of reaches, which the name follows. */
+/** Description of each kind of external access. The prompt prints the resource's name after it. */
 const REACHES: Readonly<Record<Reach["kind"], string>> = {
   file: "reads outside the project",
   link: "follows a symbolic link that a workload may have made:",
@@ -204,7 +228,9 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
   privilege: "weakens its isolation with",
 };
 
-/** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
+/**
+ * Formats external accesses, one per line. `!` marks the ones that need consent. Names are never shortened.
+ */
 function reachesText(reaches: readonly PlannedReach[]): string {
   return reaches.map((reach) => {
     const { kind, usedBy, isNew } = reach;

@@ -1,4 +1,4 @@
-/** Where this machine remembers things for the user, and what the user has allowed. Only `grantConsent` stores consent. */
+/** Locates the user's local state files, and reads the stored consent. Only `grantConsent` writes consent. */
 
 import { createHash } from "node:crypto";
 import type { Io } from "../../../io.ts";
@@ -10,22 +10,28 @@ export interface ProjectKey {
   application: { name: string };
 }
 
-/** What the user has allowed a project. */
+/** The accesses that the user has allowed for a project. */
 export interface StoredConsent {
-  /** Keys of reaches. They stay allowed when the files no longer ask for them. */
+  /**
+   * Keys of the allowed external accesses. They stay allowed even when the Compose files no longer request
+   * them.
+   */
   allowed: string[];
-  /** The host paths of the latest deployment or job that the user has agreed to, even if that then failed. */
+  /** The host paths of the latest deployment or job that the user approved, even if it then failed. */
   mounts: HostMount[];
 }
 
 /** A host path that a service mounts. */
 export interface HostMount {
-  /** Absolute, without symbolic links. */
+  /** Absolute path, without symbolic links. */
   path: string;
   isReadOnly: boolean;
 }
 
-/** Returns the file in which this machine remembers something about a project; undefined if the user has no home. */
+/**
+ * Returns the path of a project's local state file of the given kind, or undefined if the user has no home
+ * directory.
+ */
 export function statePath(
   { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes" | "home"; io: Io },
@@ -35,15 +41,20 @@ export function statePath(
   return state && `${state}/${kind}/${application.name}.${hash}.json`;
 }
 
-/** Returns the folder with all that this machine remembers for the user; undefined if the user has no home. */
+/**
+ * Returns the directory with the user's local state files, or undefined if the user has no home directory.
+ */
 export function stateFolder(io: Io): string | undefined {
   const home = io.env("HOME");
   const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
-  // A relative path could lead into the project.
+  // Reject a relative path, which could point into the project.
   return state?.startsWith("/") ? `${state}/hypercore` : undefined;
 }
 
-/** Returns what the user has allowed a project. If the file cannot be read, prints a note, and returns no consent. */
+/**
+ * Returns the stored consent for a project. If the file cannot be read, prints a note and returns an empty
+ * consent.
+ */
 export async function readConsent(project: ProjectKey, io: Io): Promise<StoredConsent> {
   const path = statePath(project, { kind: "consent", io });
   try {
@@ -59,12 +70,15 @@ export async function readConsent(project: ProjectKey, io: Io): Promise<StoredCo
   }
 }
 
-/** Returns the mounted paths with symbolic links that the user has allowed an application, from any directory. */
+/**
+ * Returns the bind mount sources with symbolic links that the user has allowed for an application, from any
+ * project directory.
+ */
 export function allowedLinks(
   application: string,
   io: Io,
 ): { path: string; realPath: string; folder: string }[] {
-  // The hooks that systemd runs have no HOME.
+  // Fall back to root's state directory, because hooks run by systemd have no HOME.
   const directory = `${stateFolder(io) ?? "/root/.local/state/hypercore"}/consent`;
   try {
     const files = Array.from(Deno.readDirSync(directory)).filter(({ name }) =>

@@ -1,6 +1,7 @@
 /**
- * Decides which directory `~` and `${HOME}` mean in the Compose files of an application. For a new application that is the home directory
- * of the user, or of the user who has run `sudo`. Afterwards the application keeps that directory, whoever deploys it.
+ * Decides which directory `~` and `${HOME}` mean in the Compose files of an application. A new application
+ * gets the home directory of the current user, or of the user who ran `sudo`. It then keeps that directory,
+ * whoever deploys it later.
  */
 
 import { existsSync } from "node:fs";
@@ -18,24 +19,33 @@ import { type ProjectKey, readConsent, statePath } from "./state.ts";
 import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 
-/** The usual home directories. After `checkout`, the node may have no account for one. */
+/**
+ * Matches the conventional home directories. Needed because after `checkout`, the node may have no account
+ * with that home directory.
+ */
 const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
 
-/** What an application has used so far, in the cluster or in Docker. */
+/** The home directory and host paths that an application has used so far, in the cluster or in Docker. */
 interface Past {
-  /** The home directory that it keeps unless its mounts tell another. */
+  /** The home directory that the application keeps, unless its existing mounts point to another one. */
   home?: string;
-  /** Whether `home` is stored for the latest deployment, and not a guess. */
+  /** Whether `home` was stored by the latest deployment, rather than guessed. */
   isRemembered?: boolean;
-  /** The host paths that its services have mounted, without symbolic links. */
+  /** The host paths that the application's services have mounted, without symbolic links. */
   paths: readonly string[];
-  /** Set if it has run in Docker, which has no containers of it any more. Every path that exists may then have been mounted. */
+  /**
+   * Set if the project ran in Docker, but its containers have been removed. Any existing path may then have
+   * been mounted.
+   */
   isDownInDocker?: boolean;
 }
 
 type Reading = ComposeApplication | UsageError;
 
-/** Reads an application with the home directory that it has had so far. Throws like {@linkcode readApplication}. */
+/**
+ * Reads an application, expanding `~` to the same home directory as in earlier deployments. Throws like
+ * {@linkcode readApplication}.
+ */
 export async function readWithUserHome(
   input: ComposeInput,
   source: ProjectSource,
@@ -43,7 +53,7 @@ export async function readWithUserHome(
   const first = tryReading(input);
   const isRead = !(first instanceof UsageError);
   if (isRead && first.userHome === undefined) return first;
-  // The files may be unreadable only because the home directory is the wrong one.
+  // Go on even if reading failed, because the cause may be that `~` expanded to the wrong directory.
   const past = isRead ? await pastOf(first, source) : await pastOf(keyOf(input, first), source);
   const ownHome = input.environment.HOME;
   const preferred = past.home ?? input.home ?? ownHome;
@@ -54,7 +64,8 @@ export async function readWithUserHome(
   const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
   // The sort is stable, so the preferred directory wins a tie.
   const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
-  // A file that only another home directory has must not move the mounts there.
+  // Do not move mounts to another home directory only because a file is missing from the previous one. Report
+  // the missing file instead.
   const isDropped = (path: string) =>
     past.home !== undefined && isWithin(path, realPath(past.home)) && !keptPaths(chosen).includes(path);
   if (readings[0] instanceof UsageError && (past.isRemembered || past.paths.some(isDropped))) {
@@ -66,7 +77,10 @@ export async function readWithUserHome(
   return withNote(chosen, input);
 }
 
-/** Remembers the home directory of a deployment. That of an application without bind mounts could not be found again. */
+/**
+ * Stores the home directory that a deployment used. For an application without bind mounts, it could not be
+ * inferred later.
+ */
 export async function rememberUserHome({ project, io }: Pick<Deployment, "project" | "io">): Promise<void> {
   const path = statePath(project, { kind: "home", io });
   if (path === undefined) return;
@@ -81,7 +95,7 @@ export async function rememberUserHome({ project, io }: Pick<Deployment, "projec
 async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Promise<Past> {
   const application = project.application.name;
   if (!isRootOnNode({ options, io })) {
-    // Each machine has its own home directories, so only the deployments from this one count.
+    // Each machine has its own home directories, so only deployments from this machine count.
     const isKnown = (await readConsent(project, io)).allowed.length > 0;
     const remembered = rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
     return { home: remembered && existsSync(remembered) ? remembered : undefined, paths: [] };
@@ -98,30 +112,36 @@ async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Prom
   if (!isDeployed && paths.length === 0 && folders?.claims === undefined) {
     return { paths: [], isDownInDocker: options.fromDocker };
   }
-  // Version 0.4.0 remembered nothing, and took the variable HOME also under sudo.
+  // Fall back to HOME: version 0.4.0 stored no home directory, and used HOME even under sudo.
   const remembered = rememberedHome(project, io);
   return { home: (remembered ?? io.env("HOME")) || undefined, isRemembered: Boolean(remembered), paths };
 }
 
-/** Returns undefined if this machine remembers no deployment, and an empty text if the latest one used no home directory. */
+/**
+ * Returns the home directory stored by the latest deployment from this machine. The result is empty if that
+ * deployment used none, and undefined if nothing is stored.
+ */
 function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): string | undefined {
   const path = statePath(project, { kind: "home", io });
   try {
     const home = path && JSON.parse(io.readTextFile(path)).home;
     return typeof home === "string" ? home : undefined;
   } catch {
-    return undefined; // missing or damaged
+    return undefined; // the state file is missing or damaged
   }
 }
 
-/** Returns the sources of the bind mounts that a project has in Docker, which tell whether it was started with `sudo`. */
+/**
+ * Returns the sources of a project's bind mounts in Docker. They reveal whether the project was started with
+ * `sudo`.
+ */
 async function pathsInDocker(
   { application, folder }: ProjectKey,
   io: ProjectSource["io"],
 ): Promise<string[]> {
   const { DockerEngine } = await import("../../migration/docker/engine.ts");
   const { projectsNamed, projectsOf } = await import("../../migration/docker/project.ts");
-  // The migration reports why Docker does not respond.
+  // Ignore errors here. The migration later reports why Docker does not respond.
   const docker = await DockerEngine.find(io)?.state().catch(() => undefined);
   if (docker === undefined) return [];
   const containers = projectsNamed(application.name, { projects: projectsOf(docker), folders: [folder] })
@@ -167,7 +187,7 @@ function keyOf(input: ComposeInput, failure: UsageError): ProjectKey {
   throw failure;
 }
 
-/** Adds a note if `~` is not what it is in the shell of the user who has typed the command. */
+/** Adds a warning if `~` in the Compose files differs from `~` in the user's shell. */
 function withNote(project: ComposeApplication, { home, environment }: ComposeInput): ComposeApplication {
   const usual = home ?? environment.HOME;
   if (usual === undefined || project.userHome === undefined || project.userHome === usual) return project;

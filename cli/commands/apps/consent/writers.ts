@@ -27,28 +27,40 @@ import { isOnNode } from "../deployment/root.ts";
 import { homeOfSudoUser } from "../../sudo_user.ts";
 import { stateFolder } from "./state.ts";
 
-/** The command that asks. Without `api`, it calls no agent. */
+/** Context of the command that checks paths or consent. Without `api`, no agent is called. */
 export interface Inquiry {
   options: ClientOptions;
   api?: Api;
   io: Io;
 }
 
-/** Mode bits of a directory that its group or everyone can write, and of one in which users can replace only their own entries. */
+/**
+ * Mode bits: write permission for group or others, and the sticky bit, with which users can replace only
+ * their own directory entries.
+ */
 const [WRITABLE_BY_OTHERS, STICKY] = [0o022, 0o1000];
 const UNKNOWN: PathWriters = { isMounted: false, hasUnknownWriters: true, containsWritable: true };
 
-/** The writers of some resolved paths, of their symbolic links, and of all directories above these. */
+/**
+ * Tells whether workloads could have written a set of resolved paths, their symbolic links, or any of their
+ * parent directories.
+ */
 export class Writers {
   private constructor(
     private readonly byPath: ReadonlyMap<string, PathWriters>,
-    /** Whether this machine is a node that does not tell this user its writable paths. Every path then counts as writable. */
+    /**
+     * Whether this machine is a node on which this user cannot find out which paths workloads can write.
+     * Every path then counts as writable.
+     */
     readonly isUnknown: boolean,
-    /** Whether this machine has a data directory. */
+    /** Whether this machine is a node, judging by the presence of a data directory. */
     readonly isNode: boolean,
   ) {}
 
-  /** Asks the node on this machine, whichever cluster the command calls, and the user's list of checkouts. */
+  /**
+   * Looks up the writers of the paths. Consults the node on this machine, even if the command calls another
+   * cluster, and the user's list of checkouts.
+   */
   static async of(resolved: readonly ResolvedPath[], inquiry: Inquiry): Promise<Writers> {
     const all = new Set(resolved.flatMap(({ realPath, links }) => [realPath, ...links]).flatMap(withParents));
     const paths = Array.from(all, (path) => ({ path, fileId: fileIdOf(path) }));
@@ -76,7 +88,10 @@ export class Writers {
     return this.#around(resolved).some(({ isMounted, hasUnknownWriters }) => isMounted || hasUnknownWriters);
   }
 
-  /** Like {@linkcode couldWrite}, but only by a mount that this machine knows of. */
+  /**
+   * Like {@linkcode couldWrite}, but counts only the mounts that this machine has recorded, and not unknown
+   * writers.
+   */
   wasMounted(resolved: ResolvedPath): boolean {
     return this.#around(resolved).some(({ isMounted }) => isMounted);
   }
@@ -86,7 +101,10 @@ export class Writers {
     return this.couldWrite(resolved) || this.byPath.get(resolved.realPath)!.containsWritable;
   }
 
-  /** Reports whether a workload could have made a symbolic link that leads this path out of what the workload can write. */
+  /**
+   * Whether a workload could have created a symbolic link that redirects this path to outside the workload's
+   * writable mount.
+   */
   hasEscapingLink({ realPath, links }: ResolvedPath): boolean {
     return links.some((link) => {
       const boundary = this.#narrowestWritable(dirname(link));
@@ -94,9 +112,9 @@ export class Writers {
     });
   }
 
-  /** Reports whether neither a workload nor another user of this machine can have changed where a path leads. */
+  /** Whether only root, and no workload or other user, could have changed what the path resolves to. */
   isLedByRoot({ realPath, links }: ResolvedPath): boolean {
-    // A directory in the real path may have replaced a link.
+    // Check the parents of the resolved path too, because one of them may have replaced a symbolic link.
     const above = { path: dirname(realPath), realPath: dirname(realPath), links };
     const entries = (links.length > 0 ? links : [realPath]).flatMap(withParents);
     return !this.couldWrite(above) && entries.every(isReplacedOnlyByRoot);
@@ -117,8 +135,9 @@ export class Writers {
 }
 
 /**
- * Stores that a directory has files from the cluster, which workloads on any node may have written. `folders` is the application's record
- * if the directory is its new home. If that fails, prints a warning, because the files are written already.
+ * Records that a directory holds files from the cluster, which workloads on any node may have written.
+ * `folders` is the application's directory record, if this node becomes its home node. A failure only prints
+ * a warning, because the files are already written.
  */
 export async function recordCheckout(
   directory: string,
@@ -146,7 +165,10 @@ export async function recordCheckout(
   }
 }
 
-/** Returns undefined if this machine is a node whose writable paths the user cannot find out. */
+/**
+ * Returns who could have written each path, according to the node on this machine. Returns undefined if this
+ * user has no way to find out.
+ */
 async function writersOnNode(
   paths: readonly IdentifiedPath[],
   { options, api, io }: Inquiry,
@@ -193,20 +215,23 @@ function checkoutsFile(io: Io): string | undefined {
   return state && `${state}/checkouts.json`;
 }
 
-/** A user may check a project out, and then deploy it with sudo, which changes HOME. The entries can only make a command stricter. */
+/**
+ * Returns the checkout list of the user who ran sudo. A user may check a project out and then deploy it with
+ * sudo, which changes HOME. Trusting this file is safe, because its entries only make a command stricter.
+ */
 function checkoutsFileOfSudoUser(io: Io): string | undefined {
   const home = homeOfSudoUser(io);
   return home && `${home}/.local/state/hypercore/checkouts.json`;
 }
 
-/** Reports whether the permissions of its directory let only root replace an entry. */
+/** Whether the permissions of the parent directory allow only root to replace the entry at `path`. */
 function isReplacedOnlyByRoot(path: string): boolean {
   try {
     const { uid, mode } = Deno.lstatSync(dirname(path));
     const isShared = (mode! & WRITABLE_BY_OTHERS) !== 0;
     return uid === 0 && (!isShared || ((mode! & STICKY) !== 0 && Deno.lstatSync(path).uid === 0));
   } catch {
-    return false; // it has changed just now
+    return false; // the path has just changed
   }
 }
 

@@ -4,10 +4,13 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
-/** Time after which the user learns what the command waits for, milliseconds. */
+/** How long to wait before telling the user what the command is waiting for, in milliseconds. */
 const QUIET_MS = 2_000;
 
-/** Waits until mirrored data and the images are on a second node. Throws {@linkcode CommandError} if they cannot get there now. */
+/**
+ * Waits until a second node has the application's mirrored volumes and images. Throws {@linkcode
+ * CommandError} if they cannot be copied at present.
+ */
 export async function awaitCopies(
   { project: { application: { name } }, api, io }: Deployment,
 ): Promise<void> {

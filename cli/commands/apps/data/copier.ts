@@ -17,17 +17,23 @@ import { isRootOnNode } from "../deployment/root.ts";
 import { copiesOf, protectionOf } from "../deployment/protection.ts";
 import type { Room } from "./room.ts";
 
-/** The way of a folder into its volume. */
+/** The planned copy of a directory into a volume. */
 export interface Transfer extends CopiedFolder {
   /** Name of the node that gets the volume. */
   readonly to: string;
-  /** Whether this machine's agent copies it while it is in use. Otherwise it is sent as an archive after the stop. */
+  /**
+   * Whether the agent on this machine copies the directory while it is still in use. Otherwise the CLI sends
+   * it as an archive after its services stop.
+   */
   readonly isDirect: boolean;
-  /** See `PrecopyRequest`. */
+  /** Mirroring and snapshot settings of the new volume; see `PrecopyRequest`. */
   readonly settings: { copies: number; minCopies: number; snapshots: boolean };
 }
 
-/** Chooses the node of each volume. `volumeNodes` has those that the agent plans, by volume name and by slot id. */
+/**
+ * Chooses the target node of each volume. `volumeNodes` holds the nodes that the agent has planned, by volume
+ * name and by slot id.
+ */
 export async function planTransfers(
   folders: readonly CopiedFolder[],
   deployment: Deployment & { volumeNodes: Readonly<Record<string, string>> },
@@ -46,7 +52,8 @@ export async function planTransfers(
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
     const settings = {
-      // One would override the setting of the volumes that it is used with.
+      // Send 0 (unset) for a single copy. An explicit 1 would override the setting of the other volumes in
+      // the group.
       copies: copies > 1 ? copies : 0,
       minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
@@ -55,7 +62,10 @@ export async function planTransfers(
   });
 }
 
-/** Throws {@linkcode CommandError} if a node, or those of the mirrors, cannot take these volumes. */
+/**
+ * Throws {@linkcode CommandError} if a target node, or the nodes for the mirrors, lack the free space for
+ * these volumes.
+ */
 export async function requireRoom(
   transfers: readonly Transfer[],
   { room, interrupt, api, action }: Deployment & { room: Room; interrupt: Interrupt },
@@ -79,30 +89,39 @@ export async function requireRoom(
   }
 }
 
-/** Fills new volumes while their sources are in use, so that only the last changes are copied after the stop. Its methods throw {@linkcode CommandError}. */
+/**
+ * Seeds new volumes while the source directories are still in use, so that only the last changes must be
+ * copied after the services stop. The methods throw {@linkcode CommandError}.
+ */
 export class Copier implements Disposable {
   readonly #transfers: Transfer[] = [];
   readonly #deployment: Deployment & { interrupt: Interrupt };
-  /** The views of the sources, and the calls that note their changes. */
+  /**
+   * Resources held until disposal: the ID-mapped views of the sources, and the streaming calls that track
+   * changes.
+   */
   readonly #held = new DisposableStack();
 
   constructor(deployment: Deployment & { interrupt: Interrupt }) {
     this.#deployment = deployment;
   }
 
-  /** Creates the volumes of this node, and makes the first pass. */
+  /** Creates the volumes that stay on this node, and runs the first copy pass. */
   async begin(transfers: readonly Transfer[]): Promise<void> {
     for (const each of transfers) this.#transfers.push({ ...each, path: await this.#viewOf(each) });
     for (const each of this.#direct) await this.#precopy(each);
   }
 
-  /** Copies what has changed since. Whatever is written on the node from now on prolongs the downtime. */
+  /**
+   * Copies the changes since the previous pass. Anything written on the node after this call adds to the
+   * downtime.
+   */
   async catchUp(): Promise<void> {
-    // Few changes gather while the smaller ones are visited.
+    // Copy the largest first, so that few new changes accumulate while the smaller ones are copied.
     for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
   }
 
-  /** Completes the volumes, once nothing writes to their sources. */
+  /** Runs the final copy pass. Call this once nothing writes to the source directories. */
   async finish(): Promise<void> {
     const { api, interrupt, io } = this.#deployment;
     await io.err(formatLines(this.#direct.map(({ label }) => `copying the last changes in ${label}`)));
@@ -145,7 +164,7 @@ export class Copier implements Disposable {
     );
   }
 
-  /** Returns a path at which the files have the owners that their containers see. */
+  /** Returns a path at which the source files appear with the owners that their containers see. */
   async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
     if (idMaps === undefined) return path;
     using source = openPath({ realPath: path });

@@ -1,4 +1,7 @@
-/** The steps that cover folders, in their order. The command stores root's consent on the node, and the agent makes the mounts. */
+/**
+ * The steps that convert directories to managed directories, in order. The command stores root's consent on
+ * the node, and the agent creates the mounts.
+ */
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
@@ -19,25 +22,34 @@ import { knownFolders } from "../mounts/known_folders.ts";
 import { createPaths } from "../mounts/real_paths.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
+/**
+ * How long the command waits for volumes to move here from other nodes, in milliseconds. The move continues
+ * after that.
+ */
 const ARRIVAL_MS = 60_000;
 const POLL_MS = 500;
 
 type Covering = Deployment & { cover: CoverPlan };
 
-/** Stores root's consent, so that the agent covers the folders once the services have their volumes, even if this command dies. */
+/**
+ * Stores root's consent on the node, so that the agent mounts the managed directories once the services have
+ * their volumes, even if this command dies.
+ */
 export async function consentToCover(covering: Covering): Promise<void> {
   const { cover: { folders, sharedVolumes }, api, action } = covering;
   if (pathsOf(covering.cover).length === 0) return;
   await withdrawUnusedConsents(covering);
   await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), covering);
-  // As in Docker, only root gets to the files of a volume, which may be private keys.
+  // As in Docker, only root can access the files of a volume, which may include private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
   const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume }));
   await rootAccess(covering)!.allowCovers(all).catch(api.failure(action));
 }
 
-/** Stops the services that have the originals, for the last pass of the copy. Throws {@linkcode CommandError}. */
+/**
+ * Stops the services that still mount the old directories, before the final copy pass. Throws {@linkcode
+ * CommandError}.
+ */
 export async function stopUsers(
   covering: Covering & Pick<Attempt, "request">,
   { signal }: Interrupt,
@@ -64,7 +76,10 @@ export async function stopUsers(
   throw new CommandError(`${action}: its services must stop before their directories are copied`);
 }
 
-/** Waits until the paths lead to their volumes. Throws {@linkcode CommandError} if the agent cannot mount one. */
+/**
+ * Waits until the volumes are mounted at the managed directories. Throws {@linkcode CommandError} if the
+ * agent cannot mount one.
+ */
 export async function awaitCovers(covering: Covering): Promise<void> {
   const { api, action, io } = covering;
   using interrupt = untilInterrupted(io);
@@ -75,7 +90,7 @@ export async function awaitCovers(covering: Covering): Promise<void> {
     await sleep(POLL_MS, interrupt.signal).catch(api.failure(action, interrupt));
     states = await settle(covering, { interrupt });
   }
-  io.cwd(); // enters the working directory anew
+  io.cwd(); // re-enters the working directory, which may have a new mount on it
   const failed = states.find(({ problem }) => problem !== "");
   if (failed === undefined) return;
   throw new CommandError(
@@ -86,7 +101,10 @@ export async function awaitCovers(covering: Covering): Promise<void> {
   );
 }
 
-/** Withdraws the consents for volumes that no revision has got, also those of an interrupted command. */
+/**
+ * Withdraws root's consent to mount volumes that no revision uses, including consent left by an interrupted
+ * command.
+ */
 export async function withdrawUnusedConsents(deployment: Deployment): Promise<void> {
   const root = rootAccess(deployment);
   const waiting = (await root?.covers() ?? []).filter(({ isTaken }) => !isTaken);
@@ -98,7 +116,10 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
   }
 }
 
-/** Says which folders are covered now, also after a failed rollout, and last that the user's shell must enter its folder anew. */
+/**
+ * Reports which directories are now managed, even after a failed rollout. Ends with a reminder if the user's
+ * shell must re-enter its working directory.
+ */
 export async function reportCovers(all: readonly Covering[]): Promise<void> {
   const [{ known, io }] = all;
   using interrupt = untilInterrupted(io);
