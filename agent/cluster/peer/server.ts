@@ -17,13 +17,13 @@ import type { Observe } from "./metrics.ts";
 import { KEY_GONE } from "./session.ts";
 
 /**
- * Grace period after the drain timeout, milliseconds. Calls in flight are aborted when it begins, and their connections are closed
- * when it ends.
+ * Grace period after the drain timeout, in milliseconds. Calls in flight are aborted at the start of this
+ * period, and their connections are closed at its end.
  */
 export const ABORT_MS = 500;
-/** Flow control window of a call, bytes. With this much unread, the sender waits. */
+/** HTTP/2 flow control window of a call, in bytes. The sender waits while this much data is unread. */
 export const STREAM_WINDOW_BYTES = 256 << 10;
-/** Flow control window of a connection, bytes. */
+/** HTTP/2 flow control window of a connection, in bytes. */
 export const SESSION_WINDOW_BYTES = 1 << 20;
 const SESSION_MEBIBYTES = 32;
 
@@ -84,7 +84,7 @@ export class PeerServer implements AsyncDisposable {
     this.#keys = keys;
     this.#log = log;
     const router = createConnectRouter({
-      // Between nodes, compression costs more than it saves.
+      // Disable compression, which costs more than it saves between nodes.
       acceptCompression: [],
       readMaxBytes: this.#limits.messageBytes,
       writeMaxBytes: this.#limits.messageBytes,
@@ -130,7 +130,7 @@ export class PeerServer implements AsyncDisposable {
       return void socket.destroy();
     }
     this.#incoming = { caller, key, socket };
-    // Creates the session synchronously.
+    // Emitting this event creates the HTTP/2 session synchronously.
     this.#http.emit("connection", socket);
     if (this.#incoming !== undefined) {
       this.#incoming = undefined;
@@ -211,11 +211,13 @@ export class PeerServer implements AsyncDisposable {
       return void response.end();
     }
     const values = createContextValues().set(CALLER, connection.caller);
-    // The conversion throws for a malformed request, which must not end the process.
+    // `Promise.try` is needed because converting a malformed request throws, which must not crash the
+    // process.
     Promise.try(() => handler(universalRequestFromNodeRequest(request, response, undefined, values)))
       .then((answer) => universalResponseToNodeResponse(answer, response))
       .catch((error) => {
-        // Errors of handlers were converted before, so this one was caused by the caller.
+        // Errors of handlers have already been converted to responses, so this error was caused by the
+        // caller.
         this.#log.debug("a call from another node was interrupted", {
           node: connection.caller.nodeId,
           error: String(error),
@@ -228,7 +230,10 @@ export class PeerServer implements AsyncDisposable {
     return this.#keys.isInForce(key) && this.#isMember(caller.nodeId);
   }
 
-  /** Closes idle and unresponsive connections, and those whose key or membership is no longer valid. */
+  /**
+   * Closes connections that are idle or unresponsive, and connections whose key or membership is no longer
+   * valid. Pings the others.
+   */
   #look(): void {
     const { serverIdleMs, serverPingTimeoutMs } = this.#limits;
     for (const connection of this.#connections.values()) {

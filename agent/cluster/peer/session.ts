@@ -23,8 +23,9 @@ const { exec, execSync, attach, forwardPort } = WorkloadService.method;
 const { create, restore } = BackupService.method;
 
 /**
- * These calls outlast a stall of the other node, because they cannot be repeated, or take hours and cause its load themselves. All others
- * fail with the ping.
+ * RPC methods whose calls get a grace period of `ms` milliseconds when the other node misses a keepalive
+ * ping. These calls either cannot be repeated, or run for hours and cause the node's load themselves. All
+ * other calls fail as soon as the ping times out.
  */
 const GRACE = {
   paths: new Set(
@@ -57,8 +58,8 @@ export class PeerSession {
   /** Key with which this node authenticated on the current connection. */
   #key: Uint8Array | undefined;
   /**
-   * Previous connections that are draining, because the primary key has changed, the peer no longer accepts
-   * their key, or it has missed a ping.
+   * Previous connections that are draining. A connection is drained if the primary key has changed, if the
+   * peer no longer accepts the connection's key, or if the peer has missed a ping.
    */
   #retiring: Http2Link[] = [];
   #dialling: Promise<Http2Link> | undefined;
@@ -100,7 +101,7 @@ export class PeerSession {
     for (const link of this.#retiring) link.heard(stream);
   }
 
-  /** Closes the connection; calls in flight fail with `unavailable` and this reason. */
+  /** Closes the connection. Calls in flight fail with `unavailable` and the given reason. */
   close(reason: string): void {
     if (this.#closing.signal.aborted) return;
     const error = unreachable(this.#name, reason);
@@ -112,7 +113,8 @@ export class PeerSession {
   async #connected(): Promise<Http2Link> {
     this.#closing.signal.throwIfAborted();
     const current = this.#current;
-    // The peer closes a connection when its key is removed, so new calls need another one.
+    // Reuse the connection only if its key will remain valid, because the peer closes a connection when the
+    // key is removed.
     if (current?.isOpen && this.#options.keys.isLasting(this.#key)) return current;
     this.renew();
     this.#dialling ??= this.#dial().finally(() => this.#dialling = undefined);
@@ -165,5 +167,5 @@ export class PeerSession {
   }
 }
 
-/** Flow control window of a call, bytes. */
+/** HTTP/2 flow control window of a call, in bytes. */
 const STREAM_WINDOW_BYTES = 256 << 10;

@@ -55,7 +55,7 @@ export interface TestPeer extends AsyncDisposable {
   readonly seen: PeerObservation[];
 }
 
-/** Starts a node and adds it to the directory. */
+/** Starts a test node and adds its address to `options.directory`. */
 export async function startPeer(options: TestPeerOptions): Promise<TestPeer> {
   const { nodeId, clusterKeys = [TEST_KEY], limits, host = "127.0.0.1", directory = new Map() } = options;
   const certificate = options.certificate ?? await makePeerCertificate();

@@ -29,13 +29,16 @@ export interface NodeRecordsOptions {
   secrets: () => readonly Uint8Array[];
   /** Reports whether the cluster has enrolment. */
   isEnforced: () => boolean;
-  /** Called before the file is written to a full disk. */
+  /** Frees disk space. Called before the record file is written to a full disk. */
   makeRoom: () => Promise<void>;
   registry: Registry;
   log: Log;
 }
 
-/** Opens this node's copy of the cluster's records. Throws an Error if its file cannot be read or written. */
+/**
+ * Opens this node's copy of the cluster's records. Throws an Error if the record file cannot be read or
+ * written.
+ */
 export async function openRecords(options: NodeRecordsOptions): Promise<RecordStore> {
   const { dir, author, verify, secrets, isEnforced, makeRoom, registry, log } = options;
   const disk = new RecordFile(`${dir}/${RECORD_FILE}`, makeRoom);
@@ -76,7 +79,7 @@ function addMetrics(registry: Registry, { table }: RecordStore): void {
   );
 }
 
-/** Registers the metrics of the replication. */
+/** Registers the metrics of record replication. */
 export function addSyncMetrics(registry: Registry, sync: RecordSync): void {
   const { gauge, counter } = polledMetrics(registry);
   gauge(

@@ -8,7 +8,10 @@ export interface RecordDisk {
   read(): Promise<Uint8Array | undefined>;
   /** Appends bytes. Resolves after they are synced to disk. If an error occurs, the content is unchanged. */
   append(bytes: Uint8Array): Promise<void>;
-  /** Replaces the content, and reads each piece only when the previous one is written. Returns the new size after the sync to disk. */
+  /**
+   * Replaces the content of the file. Takes the next piece from `pieces` only after the previous piece is
+   * written. Syncs the file to disk, and returns the new size in bytes.
+   */
   replace(pieces: Iterable<Uint8Array>): Promise<number>;
   /** Saves a copy of the file. Called when the file is found to be damaged. */
   setAside(): Promise<void>;
@@ -25,7 +28,10 @@ export class RecordFile implements RecordDisk {
   /** Whether a failed write may have left partial data at the end of the file. */
   #isTorn = false;
 
-  /** `makeRoom` frees some space if the disk is full. A node must learn of removals and revocations even then. */
+  /**
+   * `makeRoom` frees some space if the disk is full, because a node must be able to store removals and
+   * revocations even then.
+   */
   constructor(path: string, makeRoom?: () => Promise<void> | undefined) {
     this.#makeRoom = makeRoom;
     this.path = path;

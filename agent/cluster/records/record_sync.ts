@@ -20,13 +20,16 @@ import { toWire } from "./wire.ts";
 
 /** Timeout of a transfer, in milliseconds. The next transfer fetches only the records that are still missing. */
 const PULL_TIMEOUT_MS = 60_000;
-/** Timeout of {@linkcode RecordSync.catchUp}, milliseconds. */
+/** Timeout for fetching recently written records directly from a member, in milliseconds. */
 const CATCH_UP_MS = 2_000;
 /** Size at which a batch of received records is merged, in bytes. Batches are small because merging blocks the event loop. */
 const MERGE_BYTES = 1 << 20;
 /** Maximum number of received records that are merged in one batch. */
 const MERGE_RECORDS = 128;
-/** Maximum number of parts of buckets that one call lists, so that the response fits into a message. */
+/**
+ * Maximum number of bucket parts whose versions are requested in one call, so that the response fits into a
+ * message.
+ */
 const LISTED_PARTS = 256;
 /** Maximum number of keys that one call fetches, so that the request fits into a message. */
 const FETCHED_KEYS = 8_192;
@@ -39,7 +42,7 @@ export interface RecordSyncOptions {
   nodes: () => number;
   /** Broadcasts a record that this node has written, encoded by {@linkcode recordMessage}. */
   send: (message: Uint8Array) => void;
-  /** Returns the time of a monotonic clock, milliseconds. */
+  /** Returns the time of a monotonic clock, in milliseconds. */
   steadyMs: () => number;
   random: Random;
   signal: AbortSignal;
@@ -47,8 +50,9 @@ export interface RecordSyncOptions {
 }
 
 /**
- * Replicates records. Broadcasts those that this node writes, which the other members take in {@linkcode RecordSync.received}. What
- * gossip does not deliver follows by anti-entropy: if another member announces a different digest, fetches the missing records.
+ * Replicates records between members. Records that this node writes are broadcast by gossip, and other
+ * members handle them in {@linkcode RecordSync.received}. Anti-entropy repairs what gossip fails to deliver:
+ * if another member announces a different digest, this node fetches the missing records.
  */
 export class RecordSync implements Disposable {
   readonly #options: RecordSyncOptions;
@@ -66,7 +70,8 @@ export class RecordSync implements Disposable {
       this.#remember();
       options.send(recordMessage(record, options.store.keys));
     };
-    // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
+    // After a revoked node's records are dropped, fetch from all members again. Members that rejected the
+    // dropped revisions still have the earlier revisions, which this node now needs.
     options.store.onDropped = () => {
       this.#plan.repeat(options.steadyMs());
       this.#arm();
@@ -146,7 +151,10 @@ export class RecordSync implements Disposable {
     }
   }
 
-  /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
+  /**
+   * Fetches all records of which the member has a newer version, without waiting for gossip. For callers that
+   * do not know the keys. Errors and timeouts are ignored.
+   */
   async catchUpAll(nodeId: string): Promise<void> {
     try {
       using deadline = new AbortScope([this.#options.signal], { timeoutMs: CATCH_UP_MS });
@@ -157,8 +165,9 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * Tries to end {@linkcode isBehind}, like {@linkcode catchUpAll}. A node that gossip has kept up to date is behind for a moment at its
-   * first difference, which can be long after its start.
+   * If the first sync is still outstanding (see {@linkcode isBehind}), tries to complete it now. This can be
+   * needed long after startup: a node that gossip has kept up to date counts as behind for a moment when it
+   * first sees a different digest.
    */
   async catchUpIfBehind(): Promise<void> {
     if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
@@ -174,7 +183,10 @@ export class RecordSync implements Disposable {
     clearTimeout(this.#timer);
   }
 
-  /** Remembers the current digest. After its start, a node must compare its records even with a member that has fewer. */
+  /**
+   * Remembers the current digest, so that members that only lag behind are not contacted. Does nothing until
+   * the first sync: after startup, a node must compare records even with a member that has fewer.
+   */
   #remember(): void {
     if (this.#hasCompared) this.#plan.had(this.#options.store.table.digest);
   }
@@ -232,7 +244,10 @@ export class RecordSync implements Disposable {
     return answer.digest;
   }
 
-  /** Returns a member's versions in the buckets that differ from this node's; of large buckets, those in the parts that differ. */
+  /**
+   * Returns a member's record versions in the hash buckets that differ from this node's. For large buckets,
+   * returns only the versions in the parts that differ.
+   */
   async #list(nodeId: string, signal: AbortSignal): Promise<ListVersionsResponse> {
     const { store: { table }, client } = this.#options;
     const answer = await client(nodeId).listVersions({ buckets: [...table.buckets], maySplit: true }, {
@@ -253,7 +268,10 @@ export class RecordSync implements Disposable {
     this.counters.refused += refused;
   }
 
-  /** Fetches records from a member, with the member records of their writers if this node lacks them. */
+  /**
+   * Fetches the given records from a member. Also fetches the member records of any writers that this node
+   * does not know yet.
+   */
   async #transfer(nodeId: string, keys: readonly string[], signal: AbortSignal | undefined): Promise<void> {
     const { store: { writers }, client } = this.#options;
     const fetch = (keys: Iterable<string>) => client(nodeId).fetchRecords({ keys: [...keys] }, { signal });
@@ -279,7 +297,7 @@ export class RecordSync implements Disposable {
   }
 }
 
-/** Orders keys so that revocations arrive first, then members, then what those have written. */
+/** Sorts keys so that revocations arrive first, then member records, then all other records. */
 function membersFirst(keys: readonly string[]): string[] {
   return [...keys.filter(isMemberKey).sort(), ...keys.filter((key) => !isMemberKey(key))];
 }
@@ -320,7 +338,7 @@ export function recordService({ table }: Pick<RecordStore, "table">): ServiceImp
 
 const CONTEXT = "hypercore gossip record 1";
 
-/** Encodes a record for gossip, so that only members can read it. */
+/** Encodes and encrypts a record for gossip, so that only members can read it. */
 export function recordMessage(record: SignedRecord, keys: SealingKeys): Uint8Array {
   return sealMessage(toBinary(RecordSchema, create(RecordSchema, toWire(record))), {
     keys,

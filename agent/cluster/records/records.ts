@@ -31,7 +31,10 @@ import { decodeEntry, encodeEntry, fromWire, keyProblem, SEALING_BYTES } from ".
 const REWRITE_BYTES = 1 << 20;
 /** Maximum number of changes in one batch. Preparing a batch blocks the event loop. */
 const BATCH_CHANGES = 128;
-/** Size of the pieces in which the file is compacted, bytes. Encoding one blocks the event loop. */
+/**
+ * Size of the pieces in which the record file is written during compaction, in bytes. Encoding a piece blocks
+ * the event loop.
+ */
 const PIECE_BYTES = 1 << 18;
 
 export interface PutOptions {
@@ -42,9 +45,15 @@ export interface PutOptions {
    * is checked, so another member can still change the record concurrently.
    */
   replaces?: RecordVersion;
-  /** Id of a revoked node from whose unconfirmed record the value is derived. The new record is then unconfirmed too. */
+  /**
+   * If the value is derived from an unconfirmed record that a revoked node wrote, the id of that node. The
+   * new record is then unconfirmed too.
+   */
   revokedWriter?: string;
-  /** The record was removed by mistake, or describes what already runs. It may exceed its quota as far as the records of other members may. */
+  /**
+   * Set if the record was removed by mistake, or describes something that is already running. The write may
+   * then exceed the quota, up to the higher limit for records from other members.
+   */
   isRestored?: boolean;
 }
 
@@ -56,7 +65,7 @@ export const NO_VERSION: RecordVersion = { counter: 0, writer: "" };
 
 /**
  * Key-value records that are replicated to all members of the cluster, such as `member/ID` or `api-token/ID`.
- * A suspended record (see {@linkcode Writers}) appears as removed, but can be replaced or removed.
+ * A quarantined record (see {@linkcode Writers}) is hidden from reads, but can be replaced or removed.
  */
 export interface Records {
   /** Returns a record; undefined if there is none. */
@@ -74,7 +83,10 @@ export interface Records {
   level(quota: Quota): QuotaLevel;
   /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
   open(record: StoredRecord): Uint8Array;
-  /** Opens and decodes a record. If either throws, it logs that once and returns undefined, so that one bad record hides no others. */
+  /**
+   * Decrypts and decodes a record. If either step throws, logs the error once and returns undefined, so that
+   * one bad record does not hide the others.
+   */
   read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined;
   /**
    * Calls `changed` whenever any member changes a record whose key starts with `prefix`. A removed record has no value. Returns a
@@ -90,9 +102,9 @@ export interface RecordStoreOptions {
   keys: SealingKeys;
   /** Reports whether the cluster has enrolment, so that only members may write. */
   isEnforced: () => boolean;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the Unix epoch. */
   nowMs: () => number;
-  /** Replaces the number of tombstones that each quota keeps, for simulations. */
+  /** Overrides the number of tombstones that each quota keeps. Used by simulations. */
   maxTombstones?: number;
   log: Log;
 }
@@ -120,9 +132,9 @@ export class RecordStore implements Records, AsyncDisposable {
   readonly #unreadable = new WeakSet<StoredRecord>();
   #isWriting = false;
   #writing: Promise<void> | undefined;
-  /** Size of the file after its last compaction, bytes. */
+  /** Size of the file after its last compaction, in bytes. */
   #rewritten = 0;
-  /** Total size of the entries appended since the last compaction, bytes. */
+  /** Total size of the entries appended since the last compaction, in bytes. */
   #appended = 0;
   #isEvicting = false;
   /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */
@@ -195,7 +207,10 @@ export class RecordStore implements Records, AsyncDisposable {
     this.#isEvicting = false;
   }
 
-  /** Replaces old tombstones by an {@linkcode Eviction} if a quota has too many. The other members follow when they get its record. */
+  /**
+   * If a quota has too many tombstones, replaces the old ones with a range tombstone. Other members drop the
+   * same tombstones when they receive the range tombstone.
+   */
   async #evictTombstones(quota: Quota): Promise<void> {
     const { used, limit } = this.level(quota);
     const { author, maxTombstones = TOMBSTONE_SHARE * limit.size } = this.#options;
@@ -237,15 +252,17 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Merges records that were received from another member. The latest revision of each record wins. Invalid records, those beyond
-   * the limits, and those whose writer is no member are refused and logged.
+   * Merges records that were received from another member. The latest revision of each record wins. A record
+   * is rejected and logged if it is invalid, exceeds the limits, or was written by a node that is not a
+   * member.
    *
-   * `isVouched` means that an authenticated member has sent them. Its records of members and revoked nodes then need no known writer:
-   * after a revocation, a node that this one has never seen may have signed its own record again.
+   * `isVouched` means that an authenticated member sent the records. Member and revocation records are then
+   * accepted even from unknown writers, because after a revocation, a node that the local node has never seen
+   * may have re-signed its own member record.
    */
   async merge(records: readonly Record[], { isVouched = false } = {}): Promise<MergeResult> {
     const result: MergeResult = { taken: 0, refused: 0 };
-    // These first, because they decide about the writers of the others.
+    // Merge revocations and member records first, because they decide whose other records are accepted.
     const members = [DENIED_PREFIX, MEMBER_PREFIX].flatMap((prefix) =>
       records.filter(({ key }) => key.startsWith(prefix))
     );
@@ -273,8 +290,9 @@ export class RecordStore implements Records, AsyncDisposable {
           throw new Error("the node that wrote it is not a member");
         }
         checkSignature(record, this.#options.verify);
-        Eviction.in(record); // Refuses an invalid one before it is part of a batch.
-        // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
+        Eviction.in(record); // Throws if the record is an invalid range tombstone, so that it never enters a batch.
+        // Reject a value that cannot be decrypted with the key that it names. No member could read such a
+        // value, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
         return reseal(record, keys);
       } catch (error) {
@@ -293,8 +311,9 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Writes the content of a record in this node's name, unless the record has changed in the meantime. Without a `revokedWriter`, this
-   * confirms it. Throws `unavailable` without the sealing key.
+   * Re-signs a record with this node as the writer, unless the record has changed in the meantime. Without
+   * `revokedWriter`, the record then counts as confirmed. Throws `unavailable` if this node lacks the sealing
+   * key.
    */
   async signAgain(record: SignedRecord, { revokedWriter = "" } = {}): Promise<void> {
     const value = record.value && this.open(record);
@@ -476,8 +495,9 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Applies a batch that is on disk. Returns the keys of the records that it has changed, suspended or put in force again, each with
-   * the record that the batch has replaced.
+   * Applies a batch that has been written to disk. Returns the keys of all records that the batch has
+   * changed, quarantined or released from quarantine. Each key maps to the revision that the batch replaced,
+   * if any.
    */
   #apply(batch: Batch): Map<string, StoredRecord | undefined> {
     const changesWriters = batch.keys.some((key) => this.writers.decidesAboutOthers(key));
@@ -515,13 +535,13 @@ function refusal(
   return new RuntimeError(code, `Cannot store record "${key.slice(0, 256)}": ${reason}`);
 }
 
-/** Listeners for changes of records, each for the keys with a prefix. */
+/** Listeners for changes of records. Each listener is registered for a key prefix. */
 export class RecordListeners {
   readonly #listeners = new Set<{ prefix: string; changed: RecordListener }>();
 
   constructor(private readonly log: Log) {}
 
-  /** Returns a function that removes the listener. */
+  /** Adds a listener for the keys that start with `prefix`. Returns a function that removes the listener. */
   add(prefix: string, changed: RecordListener): () => void {
     const listener = { prefix, changed };
     this.#listeners.add(listener);
@@ -534,7 +554,7 @@ export class RecordListeners {
     }
   }
 
-  /** Calls a listener about the record `key`, and logs what it throws. */
+  /** Runs a listener for a change of the record `key`, and logs any exception. */
   call(key: string, listener: () => void): void {
     try {
       listener();
@@ -546,15 +566,18 @@ export class RecordListeners {
 
 export interface LoadedTable {
   table: RecordTable;
-  /** Size of the file; undefined if there is none. */
+  /** Size of the record file in bytes; undefined if the file does not exist. */
   fileBytes: number | undefined;
-  /** Size of the file's records that later entries replace, bytes. */
+  /** Total size of the file's entries that later entries have superseded, in bytes. */
   outdatedBytes: number;
   /** Whether the file has damaged or incomplete entries. */
   isDamaged: boolean;
 }
 
-/** Reads the records from disk. Skips damaged entries, and then keeps a copy of the file. Throws an Error if it cannot be read. */
+/**
+ * Reads the records from disk. If entries are damaged, skips them and keeps a copy of the file. Throws an
+ * Error if the file cannot be read.
+ */
 export async function loadTable(
   { disk, verify, log }: { disk: RecordDisk; verify: VerifyRecord; log: Log },
 ): Promise<LoadedTable> {

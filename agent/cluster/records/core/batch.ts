@@ -21,11 +21,20 @@ import {
 } from "./record.ts";
 import { addUsage, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
 
-/** Kinds of records that a full quota does not refuse: a node can always be revoked, a rollout can end, and tombstones can go. */
+/**
+ * Kinds of records that can be written even if their quota is full, so that a node can always be revoked, a
+ * rollout can finish, and tombstones can be compacted.
+ */
 const ALWAYS_WRITTEN = new Set(["denied", "app-rollout", "eviction"]);
-/** Kinds of records that can still be replaced in a full quota, for a removal, a failover or a renewal. */
+/**
+ * Kinds of records that can be overwritten even if their quota is full, because removals, failovers and
+ * certificate renewals depend on it.
+ */
 const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
-/** Kinds of records that no user has written, and that would displace those of users from the history. */
+/**
+ * Kinds of records whose lost revisions are not kept in the history. Agents write them automatically, and
+ * they would displace the revisions that users wrote.
+ */
 const WITHOUT_HISTORY = new Set(["request", "left", "eviction"]);
 
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
@@ -36,7 +45,7 @@ export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refu
  */
 export class Batch {
   readonly entries: TableEntry[] = [];
-  /** Records and tombstones that an eviction has dropped. */
+  /** Records and tombstones that were dropped because a range tombstone includes them. */
   readonly evicted: SignedRecord[] = [];
   readonly #evictions: Eviction[] = [];
   readonly #table: RecordTable;
@@ -75,7 +84,10 @@ export class Batch {
     return this.entries.flatMap((entry) => entry.kind === "lost" ? entry.lost : []);
   }
 
-  /** Returns why this node may not write a record with `bytes` of key and value, with the remedy; undefined if its quota has room. */
+  /**
+   * Checks whether the quota allows this node to write a record whose key and value total `bytes`. Returns
+   * undefined if it does, and otherwise an error message with the remedy.
+   */
   refusal(key: string, bytes: number, { isRestored = false } = {}): string | undefined {
     const kind = kindOf(key);
     const exists = this.get(key)?.value !== undefined;
@@ -101,7 +113,9 @@ export class Batch {
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
       return { kind: "refused", reason: "a revocation cannot be removed" };
     }
-    // Otherwise a member could hide a writer that it has enrolled, whose records would stay in force where they have arrived.
+    // A member record may be removed only after the node's revocation. Otherwise, a member could hide a node
+    // that it has enrolled, while that node's records stay in force wherever they have already been
+    // replicated.
     const isMember = key.startsWith(MEMBER_PREFIX) &&
       !this.get(DENIED_PREFIX + key.slice(MEMBER_PREFIX.length));
     if (value === undefined && isMember) {
@@ -128,7 +142,10 @@ export class Batch {
     this.#forget(record);
   }
 
-  /** Drops the tombstones that an eviction stands for, and moves the records that these have removed to the history. */
+  /**
+   * Applies a range tombstone: drops the tombstones that it replaces, and moves the deleted records that this
+   * node still has to the history.
+   */
   #evict(eviction: Eviction): void {
     this.#evictions.push(eviction);
     for (const { key } of [...this.#table.records, ...this.records]) {
@@ -152,7 +169,8 @@ export class Batch {
   }
 
   #set(record: SignedRecord): void {
-    // Its record comes last in the file. After a torn write, this node therefore fetches and applies it again.
+    // Apply a range tombstone before appending its record, so that the record comes last in the file. After a
+    // torn write, the record is then missing, and this node fetches and applies it again.
     const eviction = Eviction.in(record);
     if (eviction !== undefined) this.#evict(eviction);
     const before = this.get(record.key);
@@ -178,6 +196,6 @@ export class Batch {
 
 function isSameContent(a: SignedRecord, b: SignedRecord): boolean {
   if (a.value === undefined || b.value === undefined || a.isSealed !== b.isSealed) return false;
-  // Sealed values are salted, so equal ones cannot be recognized.
+  // Sealed values are salted, so equal plaintexts cannot be detected by comparing the bytes.
   return !a.isSealed && a.value.toHex() === b.value.toHex();
 }

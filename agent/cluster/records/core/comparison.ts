@@ -9,15 +9,19 @@ export interface ListedVersion {
   digest: bigint;
 }
 
-/** A hash bucket with the XOR of the records' digests for each of its parts. */
+/**
+ * A hash bucket that is compared in parts. `digests` has one entry per part: the XOR of the digests of the
+ * part's records.
+ */
 export interface SplitBucket {
   bucket: number;
   digests: bigint[];
 }
 
 /**
- * Returns the versions of this node's records in all hash buckets that differ from another member's. `buckets` contains the digests
- * of that member's buckets; if it is empty, all differ. With `maySplit`, a large bucket is in `split` instead.
+ * Returns the versions of this node's records in all hash buckets that differ from another member's buckets.
+ * `buckets` contains the other member's bucket digests; if it is empty, all buckets count as different. With
+ * `maySplit`, large buckets are not listed, and the digests of their parts are returned in `split` instead.
  */
 export function versionsFor(
   table: RecordTable,
@@ -34,7 +38,10 @@ export function versionsFor(
   };
 }
 
-/** Returns the numbers (`bucket * PARTS + part`) of the parts in which this node's records differ from another member's. */
+/**
+ * Returns the numbers (`bucket * PARTS + part`) of the bucket parts in which this node's records differ from
+ * another member's.
+ */
 export function differingParts(table: RecordTable, split: readonly SplitBucket[]): number[] {
   const theirs = new Map(split.map(({ bucket, digests }) => [bucket, digests]));
   return [...table.buckets.keys()].filter((bucket) => theirs.has(bucket)).flatMap((bucket) =>
@@ -44,7 +51,7 @@ export function differingParts(table: RecordTable, split: readonly SplitBucket[]
   );
 }
 
-/** Returns the versions of this node's records in the parts with these numbers, see {@linkcode differingParts}. */
+/** Returns the versions of this node's records in the given bucket parts; see {@linkcode differingParts}. */
 export function versionsIn(table: RecordTable, parts: readonly number[]): ListedVersion[] {
   const wanted = new Set(parts.filter((number) => number < BUCKETS * PARTS));
   const buckets = new Set(Array.from(wanted, (number) => Math.floor(number / PARTS)));
@@ -65,13 +72,19 @@ function listed(record: SignedRecord): ListedVersion {
   return { key: record.key, version: record.version, digest: digestOf(record) };
 }
 
-/** Orders records as they were written, so that a revision arrives before the record that names it. Requests come last. */
+/**
+ * Sorts records in the order in which they were written, so that a record arrives before any record that
+ * refers to it. Records with spawn requests come last.
+ */
 function inFetchOrder(a: Pick<ListedVersion, "key" | "version">, b: typeof a): number {
   return Number(a.key.startsWith(REQUEST_PREFIX)) - Number(b.key.startsWith(REQUEST_PREFIX)) ||
     a.version.counter - b.version.counter;
 }
 
-/** Returns the keys of the records to fetch from a member that has listed these versions, in the order in which to fetch them. */
+/**
+ * Given the record versions that another member has listed, returns the keys of the records that this node
+ * needs, in the order in which to fetch them.
+ */
 export function wantedOf(table: RecordTable, versions: readonly ListedVersion[]): string[] {
   const isWanted = (theirs: ListedVersion) => {
     const own = table.get(theirs.key);

@@ -5,39 +5,53 @@ import { kindOf } from "./quotas.ts";
 import { ancestorsOf, isMemberKey, shortened, type SignedRecord } from "./record.ts";
 
 /**
- * Key prefix of the records "eviction/KIND/WRITER-COUNTER". No key is used twice, so that a node which removes an eviction that its own
- * includes cannot remove a later one from the other side of a partition.
+ * Key prefix of range tombstones, whose keys have the form "eviction/KIND/WRITER-COUNTER". A key is never
+ * reused. A node that deletes a superseded range tombstone therefore cannot accidentally delete a newer one
+ * from the other side of a partition.
  */
 export const EVICTION_PREFIX = "eviction/";
 
-/** Size of the Bloom filter of removed keys, bytes. */
+/** Size of the Bloom filter of removed keys, in bytes. */
 const FILTER_BYTES = 65_536;
-/** Offsets in a key's SHA-256 of the numbers that select its bits in that filter. */
+/** Byte offsets in a key's SHA-256 at which the key's bit positions in the Bloom filter are read. */
 const FILTER_OFFSETS = [8, 12, 16, 20];
-/** Position of the kept keys in a record, bytes; see {@linkcode Eviction.encode}. */
+/** Byte offset of the list of kept keys in an encoded range tombstone; see `encode`. */
 const KEPT_OFFSET = FILTER_BYTES + 4;
-/** Stands in a horizon for the writers that a full version vector has omitted. */
+/**
+ * Wildcard entry in a range tombstone's `horizon`. It applies to all writers, and is used when a full version
+ * vector may have omitted some.
+ */
 const ANY_WRITER = "*";
 
-/** A record or tombstone, as far as an eviction looks at it. */
+/** The fields of a record or tombstone that decide whether a range tombstone includes it. */
 export type Revision = Pick<SignedRecord, "key" | "version">;
 
 /**
- * A summary of all evicted tombstones of one kind of records, which does not grow with their number. It takes their place: members
- * drop and refuse what it {@linkcode covers}. No clock has a part in that.
+ * A range tombstone: a summary that replaces many old tombstones of one kind of records. Its size does not
+ * grow with the number of tombstones. Members drop and reject every revision that the range tombstone
+ * includes. The decision does not depend on any clock.
  */
 export class Eviction {
   private constructor(
     readonly kind: string,
-    /** For each writer, the highest counter among the tombstones and the revisions that these have replaced. */
+    /**
+     * For each writer, the highest Lamport counter among the summarized tombstones and the revisions that
+     * those tombstones deleted.
+     */
     private readonly horizon: ReadonlyMap<string, number>,
     /** Bloom filter of the tombstones' keys. */
     private readonly removed: Uint8Array,
-    /** Hashes of the keys that the cluster still had. */
+    /**
+     * Hashes of the keys that still existed when the range tombstone was created. These keys are never
+     * treated as deleted.
+     */
     private readonly kept: ReadonlySet<bigint>,
   ) {}
 
-  /** Sums up `tombstones` and the `former` evictions of their kind. `others` are the remaining records and tombstones of that kind. */
+  /**
+   * Creates a range tombstone that summarizes `tombstones` and the `former` range tombstones of the same
+   * kind. `others` are the remaining records and tombstones of that kind.
+   */
   static of(
     tombstones: readonly SignedRecord[],
     { others, former }: { others: readonly Revision[]; former: readonly Eviction[] },
@@ -51,7 +65,8 @@ export class Eviction {
       each.horizon.forEach(raise);
       each.removed.forEach((byte, at) => removed[at] |= byte);
     }
-    // This node may lack some of the records that were kept before.
+    // Start with the keys that all former range tombstones kept, because this node may be missing some of
+    // those records.
     const kept = former.reduce((all, each) => all.intersection(each.kept), new Set(former.at(0)?.kept));
     for (const { key } of others) kept.add(hashesOf(key).id);
     for (const tombstone of tombstones) {
@@ -68,7 +83,10 @@ export class Eviction {
     return new Eviction(kindOf(tombstones[0].key), horizon, removed, kept);
   }
 
-  /** Returns the eviction in a record; undefined for tombstones and other records. Throws an Error if it is invalid. */
+  /**
+   * Decodes the range tombstone in a record. Returns undefined for ordinary tombstones and for other kinds of
+   * records. Throws an Error if the range tombstone is invalid.
+   */
   static in({ key, value, version }: SignedRecord): Eviction | undefined {
     if (value === undefined || !key.startsWith(EVICTION_PREFIX)) return undefined;
     const [, kind] = key.split("/");
@@ -87,8 +105,8 @@ export class Eviction {
   }
 
   /**
-   * Returns the value of its record: the filter, the number of kept keys in 32 bits, their hashes in 64 bits each, and the horizon as a
-   * JSON array of pairs. Numbers are little-endian.
+   * Encodes the range tombstone as a record value: the Bloom filter, the number of kept keys (32 bits), their
+   * hashes (64 bits each), and the horizon as a JSON array of pairs. Numbers are little-endian.
    */
   encode(): Uint8Array {
     const bytes = Buffer.alloc(KEPT_OFFSET + 8 * this.kept.size);
@@ -99,8 +117,11 @@ export class Eviction {
   }
 
   /**
-   * Reports whether a revision is one of the evicted tombstones, or was removed by one. That the evicting node did not have it is not
-   * enough: the horizon spares what was written while that node was away, and the filter what it has missed or lost before.
+   * Returns whether a revision is one of the summarized tombstones, or was deleted by one of them.
+   *
+   * A revision does not count as deleted merely because the node that created the range tombstone lacked it.
+   * The horizon protects records that were written while that node was offline, and the Bloom filter protects
+   * older records that the node missed or lost.
    */
   covers({ key, version: { counter, writer } }: Revision): boolean {
     const { kind, horizon, removed, kept } = this;
@@ -112,8 +133,9 @@ export class Eviction {
 }
 
 /**
- * Selects the tombstones to evict from the records of one quota: none if there are at most `limit`, and otherwise the older half of
- * those of the kind that has the most. So many image names never displace the tombstones of a few tokens.
+ * Selects the tombstones of one quota to replace with a range tombstone. Returns none if there are at most
+ * `limit`. Otherwise, finds the kind of record with the most tombstones, and returns the older half of them.
+ * This way, a large number of deleted image names never displaces the tombstones of a few tokens.
  */
 export function tombstonesToEvict(records: readonly SignedRecord[], limit: number): SignedRecord[] {
   const all = records.filter(({ key, value }) => value === undefined && isEvictable(key));
@@ -122,12 +144,18 @@ export function tombstonesToEvict(records: readonly SignedRecord[], limit: numbe
   return most.sort((a, b) => a.version.counter - b.version.counter).slice(0, Math.ceil(most.length / 2));
 }
 
-/** The tombstones of the other kinds are few: some for each node, and one for each eviction. */
+/**
+ * Returns whether the tombstone with this key may be replaced by a range tombstone. The excluded kinds have
+ * few tombstones: some per node, and one per deleted range tombstone.
+ */
 function isEvictable(key: string): boolean {
   return !isMemberKey(key) && !key.startsWith(EVICTION_PREFIX);
 }
 
-/** Returns what stands for a key among the kept ones, and its bits in the filter of the removed ones. */
+/**
+ * Hashes a key. Returns the key's id in the set of kept keys, and its bit positions in the Bloom filter of
+ * removed keys.
+ */
 function hashesOf(key: string): { id: bigint; bits: number[] } {
   const digest = hash("sha256", key, "buffer");
   const bits = FILTER_OFFSETS.map((offset) => digest.readUInt32LE(offset) % (8 * FILTER_BYTES));

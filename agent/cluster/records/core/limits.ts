@@ -1,23 +1,24 @@
 /** Limits of the record store. Each has a test that reaches it. */
 
-/** Maximum length of a record's key, characters. A larger one is refused. */
+/** Maximum length of a record's key, in characters. A record with a longer key is rejected. */
 export const MAX_KEY_LENGTH = 256;
-/** Maximum size of a record's value, bytes. A larger one is refused. */
+/** Maximum size of a record's value, in bytes. A record with a larger value is rejected. */
 export const MAX_VALUE_BYTES = 524_288;
 /**
- * Factor by which the limits of the quotas are higher for records from other members. Concurrently, or during a partition, two
- * nodes can each fill a quota, and the records of both must fit afterwards. Records beyond that are refused.
+ * Factor by which records from other members may exceed the quotas. Two nodes can each fill a quota,
+ * concurrently or during a partition, and the records of both must fit afterwards. Records beyond the raised
+ * limit are rejected.
  */
 export const MERGE_FACTOR = 2;
 /**
  * Maximum number of revisions in the history, which keeps revisions that lost a conflict or were dropped. The oldest are evicted.
  */
 export const MAX_HISTORY = 256;
-/** Maximum size of the history, bytes; the oldest revisions are evicted. */
+/** Maximum size of the history of lost revisions, in bytes. The oldest revisions are evicted. */
 export const MAX_HISTORY_BYTES = 8_388_608;
 /**
- * Maximum number of writers in a record's version vector, which serves to detect concurrent writes. Beyond it, the oldest is
- * omitted.
+ * Maximum number of writers in a record's version vector, which is used to detect concurrent writes. If there
+ * are more, the oldest writer is omitted.
  */
 export const MAX_ANCESTORS = 8;
 /**
@@ -26,18 +27,24 @@ export const MAX_ANCESTORS = 8;
  */
 export const MAX_COUNTER_STEP = 4_294_967_296;
 
-/** Share of a quota's records that may be tombstones. Beyond it, old ones are evicted; none expires with time. */
+/**
+ * Fraction of a quota's record limit that tombstones may use. If there are more, old tombstones are replaced
+ * by a range tombstone. Tombstones never expire with time.
+ */
 export const TOMBSTONE_SHARE = 1 / 8;
 
 /** Number of hash buckets that records are divided into. Members compare the buckets' digests to find differing records. */
 export const BUCKETS = 256;
-/** Number of parts of a bucket. If a bucket has more records than this, members compare its parts before they list any versions. */
+/**
+ * Number of parts into which each hash bucket is divided. If a bucket has more records than this, members
+ * compare the digests of the parts before they list any versions.
+ */
 export const PARTS = 32;
 /** Maximum number of tracked members whose records differ from this node's. The oldest entry is evicted. */
 export const MAX_DIFFERING = 4_096;
-/** Maximum number of its earlier digests that a node remembers. The oldest is evicted. */
+/** Maximum number of past digests of its own records that a node remembers. The oldest is evicted. */
 export const MAX_FORMER_DIGESTS = 1_024;
-/** Maximum number of concurrent transfers of records from other members. Further ones wait. */
+/** Maximum number of concurrent transfers of records from other members. Further transfers wait. */
 export const MAX_PULLS = 4;
 /** Time after which a running transfer counts as slow, in milliseconds. Another transfer may then run concurrently. */
 export const SLOW_PULL_MS = 1_000;
@@ -48,7 +55,13 @@ export const SLOW_PULL_MS = 1_000;
 export const PULL_SPREAD_MS = 2;
 /** Upper limit of the jitter before a transfer, regardless of the cluster's size, in milliseconds. */
 export const PULL_SPREAD_MAX_MS = 3_000;
-/** Base delay of the exponential backoff after failed transfers, milliseconds. Retry n waits 2^n times this, ± 50 % jitter. */
+/**
+ * Base delay of the exponential backoff after failed transfers, in milliseconds. Retry n waits 2^n times this
+ * delay, with ±50% jitter.
+ */
 export const PULL_RETRY_MS = 500;
-/** Maximum number of consecutive failed transfers from a member. Then retries stop until it announces its digest again. */
+/**
+ * Maximum number of consecutive failed transfers from a member. After that, retries stop until the member
+ * announces its digest again.
+ */
 export const PULL_ATTEMPTS = 4;

@@ -1,9 +1,12 @@
 import { kindOf } from "./quotas.ts";
 
-/** The entries of one kind. */
+/** The entries whose keys have the same first segment, such as "secret". */
 interface Group<T> {
   entries: Map<string, T>;
-  /** The entries ordered by key; undefined until they are first listed, so that loading many sorts them only once. */
+  /**
+   * The entries ordered by key. Undefined until they are first listed, so that a bulk load needs only one
+   * sort.
+   */
   sorted?: T[];
 }
 

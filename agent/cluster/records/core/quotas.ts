@@ -6,24 +6,24 @@ export interface Amount {
   bytes: number;
 }
 
-/** What the records of a quota take. `tombstones` is a part of `size`. */
+/** How much of a quota is in use. `size` includes the `tombstones`. */
 export interface Usage extends Amount {
   tombstones: number;
 }
 
 interface QuotaDefinition {
-  /** First parts of the keys of its records. */
+  /** The kinds of records (first segments of their keys) that count toward the quota. */
   kinds: readonly string[];
   limit: Amount;
-  /** What users call its records. */
+  /** Name for the quota's records in error messages, such as "secrets". */
   what: string;
-  /** How an operator makes room. */
+  /** Advice for the operator on how to free space when the quota is full. */
   remedy: string;
 }
 
 /**
- * Groups of records with their own limits, so that none can leave another without room. tests/sim/store/store_test.ts shows that the
- * maxima of all features fit.
+ * Groups of records with separate limits, so that no group can use up the space of another.
+ * tests/sim/store/store_test.ts checks that the maximum number of objects of each feature fits.
  */
 export const QUOTAS = {
   members: {
@@ -87,7 +87,7 @@ export const QUOTAS = {
     what: "stored requests of workloads",
     remedy: "stop unused workloads, or run them as services of applications",
   },
-  /** All kinds that no other quota lists. */
+  /** The quota for all kinds of records that no other quota lists. */
   general: {
     kinds: [],
     limit: { size: 65_536, bytes: 32 * MIB },
@@ -113,7 +113,7 @@ export function quotaOf(key: string): Quota {
   return BY_KIND.get(kindOf(key)) ?? "general";
 }
 
-/** Returns a copy of the usage of all quotas; without an argument, that of an empty store. */
+/** Returns a copy of the usage of all quotas. Without an argument, returns the usage of an empty store. */
 export function usageOfAll(from?: Readonly<Record<Quota, Usage>>): Record<Quota, Usage> {
   const all = QUOTA_NAMES.map((quota) => [quota, { size: 0, bytes: 0, tombstones: 0, ...from?.[quota] }]);
   return Object.fromEntries(all);
@@ -126,12 +126,15 @@ export interface QuotaLevel {
   limit: Amount;
 }
 
-/** Returns the level of a quota. */
+/** Returns the current usage and the limit of a quota. */
 export function levelOf(quota: Quota, usage: Readonly<Record<Quota, Usage>>): QuotaLevel {
   return { quota, used: usage[quota], limit: QUOTAS[quota].limit };
 }
 
-/** Returns why a quota has no room for `added`, with the remedy; undefined if it has. */
+/**
+ * Checks whether `added` fits into a quota. Returns undefined if it fits, and otherwise an error message with
+ * the remedy.
+ */
 export function overflowOf(level: QuotaLevel, added: Amount): string | undefined {
   const { quota, used, limit } = level;
   const unit = (["size", "bytes"] as const).find((unit) =>

@@ -13,7 +13,7 @@ export interface RecordVersion {
 export interface StoredRecord {
   key: string;
   version: RecordVersion;
-  /** Time of the write by the writer's clock, milliseconds since the epoch. */
+  /** Time of the write by the writer's clock, in milliseconds since the Unix epoch. */
   atMs: number;
   /** Content of the record; absent in a tombstone. */
   value?: Uint8Array;
@@ -32,7 +32,10 @@ export interface SignedRecord extends StoredRecord {
    * `counter@writer`, separated by spaces. See {@linkcode descend}.
    */
   ancestors: string;
-  /** Id of a revoked node that wrote the value, which the writer has only signed again; empty for none, and after a confirmation. */
+  /**
+   * Id of the revoked node that originally wrote the value, if the current writer has only re-signed it.
+   * Empty for other records, and after an operator has confirmed the record.
+   */
   revokedWriter: string;
   /** The writer's current public key. */
   publicKey: Uint8Array;
@@ -45,13 +48,22 @@ export interface SignedRecord extends StoredRecord {
 /** Key prefix of the records that revoke nodes. They cannot be removed. */
 export const DENIED_PREFIX = "denied/";
 
-/** Key prefix of the records of enrolled nodes. They can be removed only after the revocation of their node. */
+/**
+ * Key prefix of the records of enrolled nodes. Such a record can be removed only after the node has been
+ * revoked.
+ */
 export const MEMBER_PREFIX = "member/";
 
-/** Key prefix of the records of members that have left gossip, as a stopped agent does. The node's id follows. */
+/**
+ * Key prefix of the records of members that have left gossip, for example because their agent was stopped.
+ * The prefix is followed by the node's id.
+ */
 export const LEFT_PREFIX = "left/";
 
-/** Key prefix of the records in which nodes announce the certificates of their proxies, in DER. The node's id follows. */
+/**
+ * Key prefix of the records in which nodes publish the DER certificates of their proxies. The prefix is
+ * followed by the node's id.
+ */
 export const PROXY_PREFIX = "proxy/";
 
 /** Reports whether a record with this key describes a member or a revoked node. */
@@ -87,7 +99,10 @@ export function isConcurrent(next: SignedRecord, before: SignedRecord): boolean 
   return !ancestorsOf(next).some((each) => each.writer === shortened(writer) && each.counter >= counter);
 }
 
-/** Returns the size of a record's key and value, in bytes. It counts towards the limits of the record store. */
+/**
+ * Returns the size of a record's key and value, in bytes. This size counts toward the limits of the record
+ * store.
+ */
 export function sizeOf({ key, value }: StoredRecord): number {
   return key.length + (value?.length ?? 0);
 }
@@ -97,7 +112,7 @@ export function digestOf({ signature }: SignedRecord): bigint {
   return new DataView(signature.buffer, signature.byteOffset).getBigUint64(0, true);
 }
 
-/** Returns the version vector of a record, newest first. Its writers are {@linkcode shortened}. */
+/** Returns the version vector of a record, newest first. The writer ids are {@linkcode shortened}. */
 export function ancestorsOf({ ancestors }: SignedRecord): RecordVersion[] {
   return ancestors.split(" ").filter((text) => text !== "").map((text) => {
     const [counter, writer] = text.split("@");

@@ -32,7 +32,7 @@ export class SyncPlan {
   readonly #differing = new Map<string, Differing>();
   /** Start times of the running transfers, by node id. */
   readonly #running = new Map<string, number>();
-  /** Digests that this node's records have had, the oldest first. */
+  /** Past digests of this node's records, the oldest first. */
   readonly #former = new Set<bigint>();
 
   constructor(random: Random) {
@@ -44,7 +44,10 @@ export class SyncPlan {
     return this.#differing.size;
   }
 
-  /** Id of the member that has last announced different records; undefined if there is none. */
+  /**
+   * Id of the member that most recently announced a digest different from this node's; undefined if there is
+   * none.
+   */
   get latest(): string | undefined {
     return [...this.#differing.keys()].at(-1);
   }
@@ -66,8 +69,9 @@ export class SyncPlan {
   }
 
   /**
-   * Remembers a digest of this node's records. A member that announces it later only lacks records, and fetches these itself. Otherwise
-   * all members would connect to one that lags behind, and slow it down further.
+   * Remembers a digest of this node's records. A member that later announces this digest is merely behind and
+   * will fetch the missing records itself, so this node need not contact it. Otherwise, all members would
+   * connect to a lagging member and slow it down further.
    */
   had(digest: bigint): void {
     if (this.#former.add(digest).size > MAX_FORMER_DIGESTS) {
@@ -75,7 +79,10 @@ export class SyncPlan {
     }
   }
 
-  /** Schedules a transfer from each member whose records differ, also if they have been fetched before. */
+  /**
+   * Schedules a transfer from each member whose records differ, even if this node has already fetched from
+   * that member.
+   */
   repeat(nowMs: number): void {
     this.#former.clear();
     for (const [nodeId, { digest }] of this.#differing) {
@@ -89,8 +96,9 @@ export class SyncPlan {
   }
 
   /**
-   * Returns the members from which records are to be fetched now, and marks these transfers as running. `own` is the digest of this
-   * node's records; members with the same digest or a former one are skipped.
+   * Returns the members from which to fetch records now, and marks these transfers as running. `own` is the
+   * digest of this node's records. Members whose digest equals `own` or one of this node's past digests are
+   * skipped.
    */
   due(nowMs: number, own: bigint): string[] {
     const due: string[] = [];

@@ -17,14 +17,17 @@ export type TableEntry =
   | { kind: "lost"; lost: LostRecord }
   /** Removes a record without a tombstone. */
   | { kind: "forgotten"; key: string }
-  /** See {@linkcode RecordTable.hasSynced} and {@linkcode RecordTable.counter}. */
+  /** The persisted values of {@linkcode RecordTable.hasSynced} and {@linkcode RecordTable.counter}. */
   | { kind: "progress"; hasSynced: boolean; counter: number };
 
 /** All records of this node, with digests for the comparison with other members. */
 export class RecordTable {
   /** Records and tombstones, in the order of their arrival. */
   readonly #records = new Map<string, SignedRecord>();
-  /** For each hash bucket, its records and tombstones with the index of their part. */
+  /**
+   * For each hash bucket, a map from the bucket's records and tombstones to the index of the bucket part that
+   * they belong to.
+   */
   readonly #inBuckets = Array.from({ length: BUCKETS }, () => new Map<SignedRecord, number>());
   readonly #values = new PrefixIndex<SignedRecord>();
   /** Number of records and tombstones by the id of their writer. */
@@ -36,7 +39,10 @@ export class RecordTable {
   #historyBytes = 0;
   #counter = 0;
   #hasSynced = false;
-  /** Evictions by the key of their record. A removed one applies until its successor arrives, which takes longer than the tombstone. */
+  /**
+   * Range tombstones by record key. A deleted range tombstone stays in effect until its replacement arrives,
+   * because the replacement takes longer to replicate than the deletion.
+   */
   readonly #evictions = new Map<string, Eviction>();
 
   /** Returns the latest revision of a record, which can be a tombstone. */
@@ -49,7 +55,10 @@ export class RecordTable {
     return this.#records.values();
   }
 
-  /** Returns the records and tombstones of a hash bucket, each with the index of its part. */
+  /**
+   * Returns the records and tombstones of a hash bucket, each with the index of the bucket part that it
+   * belongs to.
+   */
   inBucket(bucket: number): ReadonlyMap<SignedRecord, number> {
     return this.#inBuckets[bucket];
   }
@@ -59,7 +68,7 @@ export class RecordTable {
     return this.#values.list(prefix);
   }
 
-  /** Reports whether a node has written one of the records or tombstones. */
+  /** Returns whether the table contains any record or tombstone that the given node wrote. */
   hasWriter(nodeId: string): boolean {
     return this.#written.has(nodeId);
   }
@@ -78,7 +87,7 @@ export class RecordTable {
     return this.#history;
   }
 
-  /** Whether this node has ever had all records of another member. */
+  /** Whether this node has ever completed a sync, so that it had all the records of another member. */
   get hasSynced(): boolean {
     return this.#hasSynced;
   }
@@ -107,12 +116,15 @@ export class RecordTable {
     }
   }
 
-  /** Returns the evictions that apply to a kind of records. */
+  /** Returns the range tombstones that apply to a kind of records. */
   evictionsOf(kind: string): Eviction[] {
     return [...this.#evictions.values()].filter((each) => each.kind === kind);
   }
 
-  /** Reports whether a revision is an evicted tombstone, or was removed by one. */
+  /**
+   * Returns whether a range tombstone includes this revision, which means that the revision is an old
+   * tombstone or was deleted.
+   */
   isEvicted(revision: Revision): boolean {
     return this.#evictions.values().some((each) => each.covers(revision));
   }
@@ -154,7 +166,10 @@ export class RecordTable {
     this.#evictions.set(key, eviction);
   }
 
-  /** Adds a record to the digests, buckets and sums, or takes it out of them. */
+  /**
+   * Adds a record to (`sign` 1) or removes it from (`sign` -1) the table's digests, hash buckets and usage
+   * totals.
+   */
   #count(record: SignedRecord, sign: 1 | -1): void {
     const hash = crc32(record.key);
     const bucket = hash % BUCKETS;
@@ -180,7 +195,7 @@ export class RecordTable {
   }
 }
 
-/** Adds a record to the usage of its quota, or takes it out. */
+/** Adds a record to (`sign` 1) or subtracts it from (`sign` -1) the usage of its quota. */
 export function addUsage(all: Record<Quota, Usage>, record: SignedRecord, sign: 1 | -1): void {
   const usage = all[quotaOf(record.key)];
   usage.size += sign;

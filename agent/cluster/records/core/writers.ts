@@ -2,15 +2,20 @@ import { kindOf } from "./quotas.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
 import type { RecordTable } from "./table.ts";
 
-/** What happens to a record when its writer is revoked. An operator is asked to confirm all but those that are `kept`. */
+/**
+ * What happens to a record when its writer is revoked. `suspended`: the record is quarantined until an
+ * operator confirms it. `listed`: the record stays in force, and an operator is asked to confirm it. `kept`:
+ * the record stays in force without confirmation.
+ */
 export type Treatment = "suspended" | "listed" | "kept";
 
 /**
- * Treatment by the first part of a record's key; docs/explanations/security.md has the reasons. All other kinds are suspended:
- * among them API tokens, image names and schedules.
+ * What happens to each kind of record when its writer is revoked; docs/explanations/security.md has the
+ * reasons. Kinds that are not listed are quarantined, including API tokens, image names and schedules.
  */
 const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
-  // Running workloads need these to restart or fail over, and clients to reach them and the API.
+  // These kinds stay in force, because running workloads need them to restart or fail over, and clients need
+  // them to reach workloads and the API.
   ...[
     "app",
     "app-revision",
@@ -23,7 +28,8 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "pool/subnets",
   ]
     .map((kind) => [kind, "listed"] as const),
-  // Agents write these on their own, about things that exist.
+  // These kinds need no confirmation, because agents write them automatically to describe things that already
+  // exist.
   ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
     .map((kind) => [kind, "kept"] as const),
   ...[
@@ -50,7 +56,10 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     .map((kind) => [kind, "kept"] as const),
 ]);
 
-/** Decides whose records a node accepts, and which of its records are suspended because a revoked node wrote them. */
+/**
+ * Decides whose records this node accepts, and which records are quarantined because a revoked node wrote
+ * them.
+ */
 export class Writers {
   readonly #table: RecordTable;
   readonly #selfId: string;
@@ -67,24 +76,29 @@ export class Writers {
     return this.#table.get(DENIED_PREFIX + nodeId)?.value !== undefined;
   }
 
-  /** Reports whether a node is this one, or another member. */
+  /**
+   * Returns whether records by this writer are accepted, which is the case for the local node and for other
+   * members.
+   */
   mayWrite(nodeId: string): boolean {
     if (nodeId === this.#selfId) return true;
     if (this.isRevoked(nodeId)) return false;
     return !this.#isEnforced() || this.#table.get(MEMBER_PREFIX + nodeId)?.value !== undefined;
   }
 
-  /** Returns the treatment of a record if the node that has signed it is revoked. */
+  /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
     if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
-    // A node stores the requests of its own workloads, and of those of lost nodes. Any other request has never run.
+    // A node legitimately stores the spawn requests of its own workloads and of the workloads of lost nodes.
+    // Any other request has never run, so it is quarantined.
     const [, nodeId] = key.split("/");
     return nodeId === writer || this.isRevoked(nodeId) ? "kept" : "suspended";
   }
 
   /**
-   * Returns the id of the former member that wrote a record which an operator must confirm; undefined for all other records. This
-   * node can learn of a revocation before it receives the records that another member has signed again.
+   * If a record needs an operator's confirmation, returns the id of the former member that wrote it.
+   * Otherwise, returns undefined. Also checks the record's current signer, because this node can learn of a
+   * revocation before it receives the re-signed records.
    */
   unconfirmedWriter(record: SignedRecord): string | undefined {
     const { value, revokedWriter, version: { writer } } = record;
@@ -97,13 +111,16 @@ export class Writers {
     return treatmentOfKind(record.key) === "suspended" && this.unconfirmedWriter(record) !== undefined;
   }
 
-  /** Reports whether a change of the record with this key can suspend others, or put them in force again. */
+  /**
+   * Returns whether a change of the record with this key can quarantine other records, or release them from
+   * quarantine.
+   */
   decidesAboutOthers(key: string): boolean {
     if (key.startsWith(MEMBER_PREFIX)) return this.#table.hasWriter(key.slice(MEMBER_PREFIX.length));
     return key.startsWith(DENIED_PREFIX);
   }
 
-  /** Returns the keys of all suspended records. */
+  /** Returns the keys of all quarantined records. */
   suspendedKeys(): Set<string> {
     const suspended = Iterator.from(this.#table.records).filter((record) => this.isSuspended(record));
     return new Set(suspended.map(({ key }) => key));
