@@ -119,8 +119,9 @@ export class CertificateRecords {
    * failures.
    */
   async requestOrder(name: string, nowMs: number): Promise<void> {
-    // The request is stored separately, so that a concurrent change of the order cannot overwrite it, for example after a
-    // partition. Its time is always later than that of the previous request, even if this node's clock is behind.
+    // The request is stored in a separate record, so that a concurrent change of the order cannot overwrite
+    // it, for example after a partition. The request's time is always later than the previous request's time,
+    // even if this node's clock is behind.
     const previousMs = Number(this.order(name)?.requestedMs ?? 0n);
     await this.#putOrder(REQUEST_PREFIX, name, { requestedMs: BigInt(Math.max(nowMs, previousMs + 1)) });
   }
@@ -163,14 +164,14 @@ export class CertificateRecords {
     return await this.#records.put(`${ACCOUNT_PREFIX}${id}`, value, { isSecret: true });
   }
 
-  /** Resolves once this node has received the record of an account. Rejects with the reason of `signal` if that aborts first. */
+  /** Resolves once this node has received the record of an ACME account. Rejects if `signal` aborts first. */
   async accountKnown(id: string, signal: AbortSignal): Promise<void> {
     await this.known(`${ACCOUNT_PREFIX}${id}`, { counter: 1, signal });
   }
 
   /**
-   * Resolves once this node has received version `counter` of a record, or a later version. Rejects with the reason of `signal` if
-   * that aborts first.
+   * Resolves once this node has received version `counter` of a record, or a later version. Rejects if
+   * `signal` aborts first.
    */
   async known(key: string, { counter, signal }: { counter: number; signal: AbortSignal }): Promise<void> {
     if ((this.#records.get(key)?.version.counter ?? 0) >= counter) return;

@@ -7,7 +7,7 @@ import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 const PROBE_MS = 5_000;
 /** Maximum number of addresses that are checked per domain. */
 const MAX_ADDRESSES = 16;
-/** Maximum size of a response, bytes. */
+/** Maximum number of bytes that are read from the response to a domain check. */
 const MAX_RESPONSE_BYTES = 8_192;
 
 /** Network access of {@linkcode checkDomain}; replaced in tests. */
@@ -84,7 +84,7 @@ async function answers(
   try {
     using connection = await network.connect(address, scope.signal);
     using _cut = onAbort(scope.signal, () => connection.close());
-    // Firewalls for web applications refuse requests without the last two fields.
+    // Sends Accept and User-Agent, because web application firewalls reject requests without them.
     const fields = `Host: ${name}\r\nConnection: close\r\nAccept: */*\r\nUser-Agent: hypercore\r\n`;
     const request = `GET ${path} HTTP/1.1\r\n${fields}\r\n`;
     await connection.write(new TextEncoder().encode(request));
@@ -99,7 +99,7 @@ async function answers(
     if (text === "") return undefined;
     const target = secureRedirectOf(text, name);
     if (target === undefined) return text.includes(response);
-    // Authorities follow redirects too.
+    // Follows the redirect to HTTPS, as certificate authorities do.
     const redirected = await network.fetch(target, { redirect: "error", signal: scope.signal });
     return (await startOf(redirected)).includes(response);
   } catch {
@@ -108,7 +108,10 @@ async function answers(
   }
 }
 
-/** Reports whether a name leads the proxy to this cluster. Behind a proxy, the machine's name servers may know no public names. */
+/**
+ * Reports whether a request for the domain through the outbound HTTP proxy reaches this cluster. Behind such
+ * a proxy, the machine's name servers may be unable to resolve public names.
+ */
 async function answersByProxy(
   name: string,
   { path, response, network, signal }: DomainCheckOptions,

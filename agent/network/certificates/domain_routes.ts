@@ -10,7 +10,10 @@ import {
 import { destinationsOf, storeGroups } from "../../proxy/routing/route_groups.ts";
 import { overlap, tcpPort } from "../../spec/ports.ts";
 
-/** Maximum number of domains that get certificates. If there are more, the first ones in alphabetical order take precedence. */
+/**
+ * Maximum number of domains that get certificates. Beyond the limit, domains are chosen in alphabetical
+ * order.
+ */
 export const MAX_SECURED_DOMAINS = 4_096;
 /**
  * Matches domains directly below a public suffix, such as `example.org` and `example.co.uk`. Approximates the Public Suffix List.
@@ -19,16 +22,22 @@ const SITE = /^[^.*]+\.(?:(?:ac|co|com|edu|gov|net|or|org)\.[a-z]{2}|[^.]+)$/;
 
 const NO_DOMAINS: ReadonlySet<string> = new Set();
 
-/** The certificates that the proxy has. */
+/** The certificates that are installed in the proxy. */
 export interface HeldCertificates {
-  /** Their domains; the same set until they change. */
+  /**
+   * The domains that have a certificate. The set keeps its identity until the domains change, so it can be
+   * compared by reference.
+   */
   names: ReadonlySet<string>;
-  /** Whether they include a wildcard for the base domain. */
+  /** Whether there is a wildcard certificate for the cluster's base domain. */
   hasWildcard?: boolean;
   covers: (destination: Destination) => boolean;
 }
 
-/** Follows the routes: finds the domains that need certificates, and adds HTTPS for those that have one. */
+/**
+ * Tracks the routes to find the domains that need certificates, and adds HTTPS routes for the domains that
+ * have a certificate.
+ */
 export class DomainRoutes {
   readonly #groups = new Map<string, RouteGroup>();
   readonly #domains = new Tally<string>();
@@ -51,8 +60,9 @@ export class DomainRoutes {
   }
 
   /**
-   * Domains that need a certificate: those of workloads and services on port 80 or 443. Empty if port 443 belongs to a workload that
-   * terminates TLS itself. It is the same set until they change.
+   * Domains that need a certificate, which are the domains of workloads and services on port 80 or 443. Empty
+   * if port 443 belongs to a workload that terminates TLS itself. The set keeps its identity until the
+   * domains change.
    */
   get toSecure(): ReadonlySet<string> {
     if (this.isPortTaken) return NO_DOMAINS;
@@ -62,7 +72,10 @@ export class DomainRoutes {
     );
   }
 
-  /** Returns the changes with routes for HTTPS. If the certificates or the use of port 443 have changed, returns all groups. */
+  /**
+   * Applies route changes, and returns them with HTTPS routes added. If the certificates or the use of port
+   * 443 have changed, returns all route groups rather than only the changed groups.
+   */
   add(
     changes: RouteChanges,
     { served, certificates }: { served: readonly ServedPort[]; certificates: HeldCertificates },
@@ -107,8 +120,8 @@ export function siblingsOf(domains: ReadonlySet<string>): Map<string, string> {
 }
 
 /**
- * Adds HTTPS for workloads and services that have a certificate but no route on port 443: copies their routes on port 80 to port
- * 443.
+ * Adds HTTPS for workloads and services that have a certificate but no HTTPS route, by copying each route on
+ * port 80 to the HTTPS port.
  */
 function withHttps(group: RouteGroup, hasCertificate: (destination: Destination) => boolean): RouteGroup {
   const all = destinationsOf(group);

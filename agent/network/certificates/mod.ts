@@ -1,7 +1,7 @@
 /**
- * TLS certificates for the domains of workloads, from a certificate authority that speaks ACME (acme/).
- * One node orders a certificate (certificate_orders.ts) and stores it as a record; every node installs it in its proxy
- * (proxy_certificates.ts).
+ * TLS certificates for the domains of workloads, from a certificate authority that speaks ACME (acme/). One
+ * node orders a certificate (certificate_orders.ts) and stores it as a record. Every node then installs the
+ * certificate in the local proxy (proxy_certificates.ts).
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -52,8 +52,9 @@ export interface CertificatesOptions {
 }
 
 /**
- * Certificates for the domains of all workloads. Installs them in this node's proxy, and orders missing ones if this node or
- * the cluster has a certificate authority. Without one, the existing certificates still serve.
+ * Certificates for the domains of all workloads. Installs them in this node's proxy, and orders missing
+ * certificates if a certificate authority is configured for this node or the cluster. Without an authority,
+ * the existing certificates are still used.
  */
 export class Certificates implements Feature {
   readonly clientApis = [clientApi(CertificateService, {
@@ -64,7 +65,7 @@ export class Certificates implements Feature {
       replaceKey: () => this.#replaceKey(),
       getOffer: ({ domains }, { values }) => {
         const { principal, scope } = values.get(CLIENT) ?? {};
-        // A token with a scope must not learn which domains the others have.
+        // A scoped token must not learn which domains other applications use.
         if (scope !== undefined || !this.#needsAuthority()) return {};
         const mayAccept = principal !== undefined && hasRole(principal, "admin");
         const known = this.domains();
@@ -94,10 +95,12 @@ export class Certificates implements Feature {
   #routedDomains?: ReadonlySet<string>;
   /** Orders and renews certificates; absent if this node has no certificate authority. */
   #orders?: CertificateOrders;
-  /** The settings for which the orders were opened, and what closes them. */
+  /** The authority settings with which `#orders` was created, to detect a change of the settings. */
   #authority?: unknown;
   #opened = new DisposableStack();
-  /** Orders with earlier settings. */
+  /**
+   * Numbers of completed and failed orders from before the authority settings last changed, for the metrics.
+   */
   readonly #pastCounters = { completed: 0, failed: 0 };
   #domains: ReadonlySet<string> = new Set();
 
@@ -113,7 +116,7 @@ export class Certificates implements Feature {
       this.#followAuthority();
       if (this.#routedDomains === undefined) return;
       this.#secure(this.#routedDomains);
-      // Another base domain can have another wildcard certificate.
+      // Updates the routes, because the new base domain may gain or lack a wildcard certificate.
       await syncRoutes();
     }));
     addMetrics(options.registry, {
@@ -122,7 +125,10 @@ export class Certificates implements Feature {
     });
   }
 
-  /** Replaces the orders if their settings have changed. Those under way are aborted, and stay stored for the next attempt. */
+  /**
+   * Recreates `#orders` if the authority settings have changed. Orders in progress are aborted, but stay
+   * stored for the next attempt.
+   */
   #followAuthority(): void {
     const { config, settings, nodeId, cluster, network, locks, domainNetwork, nowMs, log } = this.#options;
     const { acme, hasCommonAuthority } = settings.current;
@@ -233,7 +239,7 @@ export class Certificates implements Feature {
       !this.#routes.isPortTaken;
   }
 
-  /** Returns why no certificate is ordered, with the way out. */
+  /** Returns a message that explains why no certificates are ordered, and how to fix that. */
   #withoutAuthority(): string {
     return this.#options.settings.isSuspended("acme")
       ? 'the setting acme is quarantined, because a revoked node changed it last; see "hypercore node review"'
@@ -255,7 +261,10 @@ export class Certificates implements Feature {
     await this.#records.requestOrder(domain, nowMs());
   }
 
-  /** Replaces the key of the ACME account. Throws `precondition` without a certificate authority, and `failed` if it refuses. */
+  /**
+   * Replaces the key of the ACME account. Throws `precondition` if there is no certificate authority, and
+   * `failed` if the authority rejects the change.
+   */
   async #replaceKey(): Promise<{ account: string; refusal: string }> {
     const action = "Cannot replace the key of the account";
     if (this.#orders === undefined) {

@@ -19,15 +19,17 @@ export interface ProxyCertificatesOptions {
 }
 
 /**
- * Returns the token that a node requests from a domain, like that of an ACME HTTP-01 challenge, to check whether the domain points
- * to this cluster. Only nodes of this cluster respond with the thumbprint of the cluster's ACME account.
+ * Returns the token with which a node checks whether a domain points to this cluster. The node requests the
+ * token from the domain like an ACME HTTP-01 challenge. Only nodes of this cluster respond with the
+ * thumbprint of the cluster's ACME account.
  */
 export function markOf(accountId: string): string {
   return `hypercore-${accountId}`;
 }
 
 /**
- * Keeps the certificates of this node's proxy, and its responses to ACME HTTP-01 challenges, in sync with the cluster's records.
+ * Keeps the local proxy's certificates and ACME HTTP-01 challenge responses in sync with the cluster's
+ * records.
  */
 export class ProxyCertificates {
   readonly #options: ProxyCertificatesOptions;
@@ -42,7 +44,7 @@ export class ProxyCertificates {
     this.#options = options;
   }
 
-  /** Domains for which the proxy has a certificate; the same set until they change. */
+  /** Domains for which the proxy has a certificate. The set keeps its identity until the domains change. */
   get names(): ReadonlySet<string> {
     return this.#names;
   }

@@ -46,7 +46,7 @@ export class RenewalTimes {
   /** Reports whether the renewal window of a certificate should be requested again. */
   isOutdated(certificate: StoredCertificate): boolean {
     const waitMs = (this.#windows.get(certificate)?.askMs ?? 0) - this.#options.nowMs();
-    // The wait is too long if the clock was set back.
+    // A wait beyond the maximum means that the clock was set back.
     return waitMs <= 0 || waitMs > MAX_ASK_MS;
   }
 
@@ -54,7 +54,7 @@ export class RenewalTimes {
   async update(certificate: StoredCertificate): Promise<void> {
     const { client, nowMs, log } = this.#options;
     const known = this.#windows.get(certificate);
-    // Set first, to prevent concurrent requests.
+    // Records the next polling time before sending the request, to prevent concurrent requests.
     this.#windows.set(certificate, { ...known, askMs: nowMs() + ASK_MS });
     try {
       const id = await renewalIdOf(certificate);

@@ -5,16 +5,25 @@ import { localClients, zoneKey } from "../../proxy/names/member_names.ts";
 import type { DirectoryState } from "../../proxy/names/table.ts";
 import { type Client, Zone } from "../../proxy/names/zone.ts";
 
-/** The private networks of this node's containers at one moment: their virtual addresses, and the rules for the kernel. */
+/**
+ * An immutable snapshot of the private networks that this node's containers belong to, with the virtual
+ * addresses and the kernel rules.
+ */
 export class Directory {
-  /** The state from which this directory can be restored, including the addresses that it has assigned. */
+  /**
+   * The serializable state from which this snapshot can be restored, including the assigned virtual
+   * addresses.
+   */
   readonly state: DirectoryState;
   readonly #networks = new Map<string, NetworkMember[]>();
   readonly #clients = new Map<string, Client & { zone: Zone }>();
-  /** Zones by their networks, sorted and joined with commas. */
+  /** The DNS zones. Each key is the sorted, comma-separated names of the networks in the zone. */
   readonly #zones = new Map<string, Zone>();
 
-  /** Takes over the zones of `previous` whose members are the same objects. The addresses must then be those of `previous`. */
+  /**
+   * Reuses each zone of `previous` whose member objects are unchanged. If `previous` is given, `addresses`
+   * must come from `previous`.
+   */
   constructor(
     { selfId, members, virtualNetwork, addresses }: DirectoryState = {
       selfId: "",
@@ -45,7 +54,10 @@ export class Directory {
     this.state = { selfId, members, virtualNetwork, addresses: [...assigned] };
   }
 
-  /** Returns the workload id of the local member with an address; undefined if there is none. */
+  /**
+   * Returns the id of the local workload whose container has the given IP address, or undefined if there is
+   * none.
+   */
   idAt(container: string): string | undefined {
     return this.#clients.get(container)?.member.id;
   }
@@ -66,7 +78,10 @@ export class Directory {
     };
   }
 
-  /** Lists each target once, so that a network that many applications share is not repeated for each of them. */
+  /**
+   * Groups the DNAT targets by the set of containers that can see them. Each target is listed once, so a
+   * network that many applications share is not repeated for every application.
+   */
   #views(): PrivateNetworkRules["views"] {
     const groups = Map.groupBy(
       [...this.#clients.keys()].sort().map((address) => this.#clients.get(address)!),

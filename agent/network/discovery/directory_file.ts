@@ -1,7 +1,10 @@
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { Directory } from "./directory.ts";
 
-/** The file from which a restarted agent restores the {@linkcode Directory}. Like the containers, it does not survive a reboot. */
+/**
+ * The file from which a restarted agent restores the {@linkcode Directory} of private networks. Like the
+ * containers, the file does not survive a reboot.
+ */
 export class DirectoryFile {
   readonly #path: string;
   #written?: string;
@@ -10,7 +13,7 @@ export class DirectoryFile {
     this.#path = `${stateDir}/private-networks.json`;
   }
 
-  /** Returns the stored directory; an empty one if the file is missing or damaged. */
+  /** Returns the stored {@linkcode Directory}, or an empty one if the file is missing or damaged. */
   async read(): Promise<Directory> {
     const text = await readIfExists(this.#path);
     try {
@@ -21,7 +24,7 @@ export class DirectoryFile {
     }
   }
 
-  /** Stores a directory, unless it is unchanged. Throws the errors of the file system. */
+  /** Writes a {@linkcode Directory} to the file, unless it is unchanged. Throws on file system errors. */
   async write({ state }: Directory): Promise<void> {
     const text = JSON.stringify(state);
     if (text !== this.#written) await writeAtomically(this.#path, text, { isVolatile: true });

@@ -1,7 +1,8 @@
 /**
- * Private networks: how workloads find each other by name, on any node.
- * private_networks.ts follows the cluster, and makes a new directory.ts for each change. The kernel gets its rules, and the name
- * server (`agent/proxy/names/`) its members. node_resolvers.ts tells that server how the node resolves other names.
+ * Private networks: how workloads find each other by name, on any node. private_networks.ts watches the
+ * cluster, and builds a new snapshot (directory.ts) for each change. From the snapshot, the kernel gets rules
+ * and the name server (`agent/proxy/names/`) gets the network members. node_resolvers.ts tells the name
+ * server how the node resolves external names.
  */
 
 import type { AgentConfig } from "../../config.ts";

@@ -5,11 +5,17 @@ import { zoneKey } from "../../proxy/names/member_names.ts";
 import { targetOf } from "../../proxy/names/receivers.ts";
 import type { DirectoryState } from "../../proxy/names/table.ts";
 
-/** Decides which new connections in private networks wait on this node (docs/explanations/network.md). */
+/**
+ * Decides which new connections in private networks the kernel holds back on this node, because the target
+ * service is temporarily unavailable (docs/explanations/network.md).
+ */
 export class NameWaits {
   readonly #successors = new Successors();
 
-  /** Returns the waits for the next state. `deadNodes` are the ids of the nodes whose machines do not answer. */
+  /**
+   * Returns which connections to hold back in the new state. `deadNodes` are the ids of the nodes whose
+   * machines do not respond.
+   */
   next(
     state: DirectoryState,
     { deadNodes, nowMs }: { deadNodes: ReadonlySet<string>; nowMs: number },
@@ -37,7 +43,10 @@ export class NameWaits {
 
 type MemberWait = Exclude<Wait, { kind: "port" }> & { clients: readonly string[] };
 
-/** Returns the waits of this node's containers for the owners that are `away`. */
+/**
+ * Returns the rules that hold back connections from this node's containers to the virtual addresses of
+ * unavailable services. `away` contains the owner keys of these services.
+ */
 function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): MemberWait[] {
   if (away.size === 0) return [];
   const zones = Map.groupBy(state.members, zoneKey);
@@ -51,7 +60,10 @@ function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): M
   return Array.from(byAddress, ([address, clients]) => ({ kind: "address", address, clients }));
 }
 
-/** Returns the waits for a member's container on this node, if that has just started or is ending. */
+/**
+ * Returns the rules that hold back connections to a member's container on this node, if the container has
+ * just started or is stopping.
+ */
 function atContainers(
   member: NetworkMember,
   { state, successors, isAway }: {
@@ -67,13 +79,17 @@ function atContainers(
       return [{ kind: "start", address, clients: addressesOf(waiters()), awaitsHealth: status !== "ready" }];
     }
     if (!isAway && status !== "stopping") return [];
-    // Other nodes lead here until they hear of the end. They then translate the client's next attempt anew.
+    // Other nodes keep routing to this container until they learn that it is stopping. They then send the
+    // client's next connection attempt to the new target.
     const remote = waiters().filter(({ nodeId }) => nodeId !== state.selfId);
     return [{ kind: "address", address, clients: addressesOf(remote) }];
   });
 }
 
-/** Returns the containers that wait for an owner. Its own replicas and those that are not ready do not, because it may be waiting for them. */
+/**
+ * Returns the containers whose connections to a service may be held back. The service's own replicas and
+ * containers that are not ready are excluded, because the service may itself be waiting for them.
+ */
 function waitersFor(owner: string, members: readonly NetworkMember[]): MemberInstance[] {
   return members.filter((member) => member.owner !== owner).flatMap(({ copies }) => copies)
     .filter(({ address, status }) => address !== "" && status === "ready");

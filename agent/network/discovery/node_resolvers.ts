@@ -7,20 +7,26 @@ import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { parseResolvConf } from "../../../runtime/oci/resolv_conf.ts";
 import type { Proxy } from "../../proxy/mod.ts";
 
-/** Interval at which the node's files are checked for changes, milliseconds. */
+/** How often the node's `resolv.conf` and `hosts` files are checked for changes, in milliseconds. */
 const POLL_MS = 1_000;
-/** Kinds of addresses that would lead a container to itself or to its own link, in the words of ipaddr.js. */
+/**
+ * Address ranges, as named by ipaddr.js, that inside a container would refer to the container itself or to
+ * its local link.
+ */
 const LOCAL_RANGES: readonly string[] = ["unspecified", "loopback", "linkLocal", "multicast", "broadcast"];
 
 export interface ResolverOptions {
-  /** IP addresses of name servers that are used in place of the node's files. */
+  /** IP addresses of name servers that are used instead of the node's `resolv.conf` and `hosts` files. */
   dns?: readonly string[];
-  /** Directory of the files; `/etc` by default. */
+  /** Directory that contains `resolv.conf` and `hosts`; `/etc` by default. */
   dir?: string;
   log: Log;
 }
 
-/** Makes the name server resolve outside names as this node does, by its `hosts` and `resolv.conf`, and follows these until disposal. */
+/**
+ * Configures the name server to resolve external names as this node does, according to the node's `hosts` and
+ * `resolv.conf`. Changes to these files are applied until the result is disposed.
+ */
 export function followResolvers(
   proxy: Pick<Proxy, "setNames">,
   { dns = [], dir = "/etc", log }: ResolverOptions,
@@ -53,7 +59,10 @@ export function nameServers(text: string): string[] {
   return servers.length === 0 ? ["127.0.0.1"] : servers;
 }
 
-/** Returns the addresses of each lower-case name in a `hosts` file, without those that mean something else in a container. */
+/**
+ * Parses a `hosts` file into the addresses of each lower-case name. Omits addresses that mean something else
+ * inside a container, such as loopback.
+ */
 export function hostAddresses(text: string): Map<string, string[]> {
   const hosts = new Map<string, string[]>();
   for (const line of text.toLowerCase().split("\n")) {

@@ -14,7 +14,10 @@ import { DirectoryFile } from "./directory_file.ts";
 import { NameWaits } from "./name_waits.ts";
 import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
-/** Interval at which the previous agent's members are compared with what this one has learned, milliseconds. */
+/**
+ * How often the network members restored from the previous agent process are compared with the current
+ * cluster state, in milliseconds.
+ */
 const REMEMBERED_POLL_MS = 500;
 
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
@@ -34,8 +37,9 @@ export interface NetworkCluster {
 }
 
 /**
- * Private networks of this node's workloads: updates the kernel's rules and the names when members change. What the previous agent process
- * knew applies until {@linkcode follow} is called, and after that for each node whose state is still unknown.
+ * Manages the private networks of this node's workloads, and updates the kernel rules and DNS names when the
+ * members change. The members restored from the previous agent process apply until {@linkcode follow} is
+ * called. After that, they apply only for nodes whose state has not arrived yet.
  */
 export class PrivateNetworks implements AsyncDisposable {
   readonly #options: PrivateNetworksOptions;
@@ -44,9 +48,9 @@ export class PrivateNetworks implements AsyncDisposable {
   readonly #waits = new NameWaits();
   #deadNodes: ReadonlySet<string> = new Set();
   #cluster?: NetworkCluster;
-  /** The networks whose rules are in the kernel. */
+  /** The snapshot of the networks whose rules are currently in the kernel. */
   #directory: Directory;
-  /** The containers that the name server knows. */
+  /** The list of local containers that was last sent to the name server. */
   #clients?: readonly NameClient[];
   #areClientsStale = false;
   #remembered: readonly NetworkMember[];
@@ -77,21 +81,25 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Connects the private networks to the cluster, which must know this node's workloads, and applies their current members. Before this
-   * call, {@linkcode changed} has no effect.
+   * Starts tracking the cluster state, and applies the current members of the private networks. The cluster
+   * must already know this node's workloads. Before this call, {@linkcode changed} has no effect.
    */
   follow(cluster: NetworkCluster): void {
     this.#cluster = cluster;
     this.#closing.signal.addEventListener("abort", cluster.subnets.listen(() => this.changed()));
-    cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // closed
-    // Nothing announces a state that lacks a remembered member.
+    cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // rejects only on disposal
+    // Polls, because no event fires when a node's state arrives without a member that was restored from the
+    // previous agent.
     this.#rememberedPoll = setInterval(() => {
       if (this.#forgetKnown(cluster)) this.changed();
     }, REMEMBERED_POLL_MS);
     this.changed();
   }
 
-  /** Whether the first update after {@linkcode follow} is over. Until then, a container that starts gets neither names nor rules. */
+  /**
+   * Whether the first update after {@linkcode follow} has finished. Until then, a newly started container
+   * gets neither DNS names nor kernel rules.
+   */
   get isReady(): boolean {
     return this.#isReady;
   }
@@ -104,7 +112,10 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#updating ??= this.#update();
   }
 
-  /** Sets the ids of the nodes whose machines do not answer. Connections wait for their workloads if these fail over. */
+  /**
+   * Sets the ids of the nodes whose machines do not respond. Connections to workloads on these nodes are held
+   * back if the workloads will fail over.
+   */
   setDeadNodes(ids: ReadonlySet<string>): void {
     this.#deadNodes = ids;
     this.changed();
@@ -115,7 +126,10 @@ export class PrivateNetworks implements AsyncDisposable {
     await this.#updating;
   }
 
-  /** Tells the name server of this node's containers. That does not wait for the rules, because an address may have a new owner. */
+  /**
+   * Sends the list of this node's containers to the name server. This does not wait for the kernel rules,
+   * because an IP address may already belong to a different container.
+   */
   workloadsChanged(): void {
     if (this.#areClientsStale) return;
     this.#areClientsStale = true;
@@ -126,7 +140,10 @@ export class PrivateNetworks implements AsyncDisposable {
     });
   }
 
-  /** Answers every query of a probe network with its virtual address, until disposal. */
+  /**
+   * Makes the name server answer every query from a connectivity probe with the probe's virtual address,
+   * until the result is disposed.
+   */
   answerProbe({ address, virtualAddress }: NameTable["probes"][number]): Disposable {
     void this.#setNames({ probes: [{ address, virtualAddress }] });
     return { [Symbol.dispose]: () => void this.#setNames({ probes: [] }) };
@@ -176,7 +193,8 @@ export class PrivateNetworks implements AsyncDisposable {
     );
     const { virtualNetwork } = networks;
     const before = this.#directory.state;
-    // The containers that knew the addresses of another network have been restarted.
+    // If the virtual network has changed, the old virtual addresses are dropped. The containers that knew
+    // them have been restarted.
     const isSame = (before.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK) === virtualNetwork;
     const directory = new Directory({
       selfId,
@@ -193,7 +211,8 @@ export class PrivateNetworks implements AsyncDisposable {
     );
     this.#directory = directory;
     this.#isReady = true;
-    // Not awaited, so that a proxy that hangs delays no rules. Queries wait for it.
+    // Not awaited, so that a hung proxy cannot delay the kernel rules. DNS queries wait until the name server
+    // has the update.
     void this.#setNames({
       directory: directory.state,
       idle: rules.idle,
@@ -206,7 +225,10 @@ export class PrivateNetworks implements AsyncDisposable {
     );
   }
 
-  /** Drops the remembered members about which the cluster has informed this agent. Returns whether anything has changed. */
+  /**
+   * Drops the members restored from the previous agent for which current cluster state has arrived. Returns
+   * whether anything was changed.
+   */
   #forgetKnown({ core, subnets }: NetworkCluster): boolean {
     const before = this.#remembered;
     const { selfId } = this.#directory.state;
@@ -221,7 +243,10 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 }
 
-/** Returns a member without the addresses that its nodes do not hold; the same object if it has none, so that its zones are kept. */
+/**
+ * Clears each address of a member that is outside the subnet of the instance's node. Returns the same object
+ * if all addresses are valid, so that the member's zones can be reused.
+ */
 function withRightfulAddresses(member: NetworkMember, { subnets }: NetworkCluster): NetworkMember {
   const isWrong = ({ nodeId, address }: MemberInstance) =>
     address !== "" && !subnets.isAddressOf(nodeId, address);

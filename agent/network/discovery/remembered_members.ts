@@ -1,14 +1,20 @@
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
 
-/** What a restarted agent has learned so far. */
+/** What a restarted agent has learned about the cluster so far. */
 export interface ClusterKnowledge {
-  /** Reports whether it knows the fate of a node's instance of a workload: it has the node's state, or the workload or the node is gone. */
+  /**
+   * Reports whether the agent has current information on a node's instance of a workload. This is the case if
+   * the node's state has arrived, or if the workload or the node no longer exists.
+   */
   knows: (id: string, nodeId: string) => boolean;
-  /** Whether it has had the time to hear of all live nodes. */
+  /** Whether the agent has been running long enough to have heard from all live nodes. */
   hasJoined: boolean;
 }
 
-/** Returns the previous agent's members with only those instances about which this agent knows nothing yet. */
+/**
+ * Filters the network members restored from the previous agent, keeping only the instances about which this
+ * agent has no current information yet.
+ */
 export function stillUnknown(
   remembered: readonly NetworkMember[],
   { knows, hasJoined }: ClusterKnowledge,
@@ -20,7 +26,10 @@ export function stillUnknown(
   });
 }
 
-/** Adds remembered instances to the current members. They replace those that are known from stored requests, which may have no address. */
+/**
+ * Adds the instances restored from the previous agent to the current network members. A restored instance
+ * replaces an instance that is known only from a stored request, which may have no address.
+ */
 export function withRemembered(
   current: readonly NetworkMember[],
   remembered: readonly NetworkMember[],

@@ -43,7 +43,7 @@ interface KnownOrder extends Order {
 export class FakeAuthority {
   readonly directory = `${ROOT}/directory`;
   readonly orders: KnownOrder[] = [];
-  /** Number of requests, answered or not. */
+  /** Number of requests that were sent to the authority, including blocked requests. */
   requests = 0;
   /** Whether requests fail as if the authority could not be reached. */
   isBlocked = false;
@@ -80,7 +80,7 @@ export class FakeAuthority {
     return counts;
   }
 
-  /** Answers a request of a node. */
+  /** Handles a node's request to the authority. */
   async fetch(nodeId: string, url: string, init: RequestInit): Promise<Response> {
     this.requests++;
     await Promise.resolve();

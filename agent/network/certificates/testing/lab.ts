@@ -176,8 +176,8 @@ export class Lab {
   }
 
   /**
-   * Returns the locks of a node's group. Each group has its own ledger. The locks of a killed node end, because the remaining
-   * nodes form a new group with an empty ledger.
+   * Returns the locks of a node's partition. Each partition has a separate lock table. The locks of a killed
+   * node are released, because the remaining nodes form a new partition with an empty table.
    */
   #locks(id: string): Pick<Locks, "take"> {
     return {

@@ -32,48 +32,64 @@ import {
 } from "./limits.ts";
 import { Preemption } from "./preemption.ts";
 
-/** What the driver must do, in order. All but `roll-call` are methods of `FloatingAddress`. */
+/**
+ * An action that the driver must perform. Effects run in order. All except `roll-call` are methods of
+ * `FloatingAddress`.
+ */
 export type AddressEffect =
-  /** Result, if it fails: `assignFailed`. */
+  /** Assigns the floating address to this machine. If that fails, the driver calls `assignFailed`. */
   | { kind: "assign"; lifetimeS: number }
   | { kind: "remove" }
   | { kind: "announce" }
   | { kind: "ask"; mac?: string }
-  /** Result, always: `routerProbed`. */
+  /** Probes the default router. The driver always reports the result with `routerProbed`. */
   | { kind: "probe-router" }
-  /** Finds out whether the machines of a majority answer now. Result, if they do: `majorityAnswered`. */
+  /**
+   * Checks whether a majority of the nodes' machines responds right now. If so, the driver calls
+   * `majorityAnswered`.
+   */
   | { kind: "roll-call" };
 
-/** What a node sees of an address on its LAN. */
+/** What a node observes about a floating address on the local network. */
 export interface LanView {
-  /** Its interface, or why it has none that works. */
+  /**
+   * The MAC address of the node's interface for the floating address, or the reason why there is no working
+   * interface.
+   */
   link: { mac: string } | { problem: string };
-  /** MAC addresses of the other machines that have answered for the address since the last tick. */
+  /** MAC addresses of the other machines that have claimed the floating address since the last tick. */
   answers: readonly string[];
 }
 
-/** The probes of a node that is elected or next. */
+/**
+ * State of the probes with which an elected node or a successor checks whether the floating address is in
+ * use.
+ */
 interface Watch {
-  /** Id and term of the holder that is watched; empty if there is none. */
+  /** Node id and term of the address owner that is being probed. Empty if no node owns the address. */
   subject: string;
   sinceMs: number;
   askedMs: number;
   /** Number of probes since the last answer. */
   unanswered: number;
-  /** MAC address in the last answer; absent before the first. */
+  /** MAC address from which the last probe response came. Absent before the first response. */
   mac?: string;
-  /** Value of `unanswered` when a majority last answered a roll call. */
+  /** Value of `unanswered` when a roll call confirmed that this node can reach a majority. */
   reachedAt?: number;
-  /** Number of consecutive ticks in which this node has reached more than the holder. */
+  /**
+   * Number of consecutive ticks in which this node had better connectivity than the current address owner.
+   */
   ticksAhead: number;
 }
 
 /**
- * One node's part in the election for one floating address, as a state machine without I/O. Times are on a monotonic clock.
+ * One node's part in the election for one floating address, as a state machine without I/O. Times are on a
+ * monotonic clock.
  *
- * A node takes no address that a stranger answers for. The successor probes the address all the time, and takes it when it falls silent,
- * which is sooner than gossip reports a dead machine, and much sooner than a frozen agent. It also takes it from a holder that has
- * reached less than itself for a while. Any node can take it by {@linkcode Preemption}.
+ * A node never takes an address that a machine outside the cluster is using. The successor probes the address
+ * continuously, and takes over when the address stops responding. That is sooner than gossip reports a dead
+ * machine, and much sooner than gossip reports a frozen agent. The successor also takes over from an owner
+ * whose connectivity has been worse for a while. Any node can take over by {@linkcode Preemption}.
  */
 export class AddressCore {
   #standing: Standing = { fitness: FITNESS.unfit };
@@ -81,29 +97,33 @@ export class AddressCore {
   #isLeftOver = false;
   #renewal = { atMs: -Infinity, lifetimeS: 0 };
   #announcement = { dueMs: 0, intervalMs: TICK_MS };
-  /** Ids of the other live nodes that said at the last tick that they are holders. */
+  /** Ids of the other live nodes that claimed to own the address at the last tick. */
   #rivals = "";
   #watch: Watch | undefined;
   #stranger: { mac: string; untilMs: number } | undefined;
   #failure: { problem: string; untilMs: number } | undefined;
-  /** Time from which the link counts as steady again. */
+  /** Time from which this node's network link counts as stable again after an outage, in milliseconds. */
   #steadyMs = -Infinity;
   readonly #preemption = new Preemption();
   readonly #router = { dueMs: -Infinity, misses: 0, isAbsent: false };
 
-  /** What this node publishes, as of the last tick. */
+  /** The election state that this node publishes to the others, as of the last tick. */
   get standing(): Standing {
     return this.#standing;
   }
 
-  /** Notes that the machine still has the address from an earlier agent. This node keeps it unless another one has taken over. */
+  /**
+   * Records that the address is still assigned to this machine from an earlier agent process. This node keeps
+   * the address unless another node has taken over.
+   */
   foundAssigned(): void {
     this.#isLeftOver = true;
   }
 
   assignFailed(nowMs: number, problem: string): void {
     this.#failure = { problem, untilMs: nowMs + ASSIGN_RETRY_MS };
-    // A working holder would give way to this term.
+    // Withdraws the claim immediately, because a working owner would otherwise yield to this node's higher
+    // term.
     this.#standing = { ...this.#standing, term: undefined };
   }
 
@@ -118,7 +138,7 @@ export class AddressCore {
     this.#router.misses = answer === "silent" ? this.#router.misses + 1 : 0;
   }
 
-  /** Call it every {@linkcode TICK_MS}. */
+  /** Advances the election and returns the effects to perform. Call this every {@linkcode TICK_MS}. */
   tick(nowMs: number, ballot: Ballot, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
     const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
@@ -126,7 +146,8 @@ export class AddressCore {
     if ("problem" in link || isPassedOver(reach, ballot)) this.#steadyMs = nowMs + STEADY_LINK_MS;
     const fitness = obstacle === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
     const hadAddress = this.#term !== undefined || this.#isLeftOver;
-    // After a stall of this agent, the address has expired, and what it knows of the others is outdated.
+    // If this agent has stalled for longer than the address's lifetime, the kernel has removed the address,
+    // and the agent's view of the other nodes is outdated.
     const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
     if (obstacle !== undefined || hasExpired || isDisplaced(ballot, answers)) this.#term = undefined;
     if (this.#isLeftOver && obstacle === undefined && holderAmong(ballot.others) === undefined) {
@@ -140,7 +161,8 @@ export class AddressCore {
     const { router, unreached } = reach;
     const own = () => ({ router, unreached, fitness, affinity, term: this.#term });
     const outranked = this.#preemption.tick(own(), ballot);
-    // The holder's answer proves that this node is on the LAN of its clients. Gossip may take another network.
+    // Preempts only after the owner has responded on the LAN, which proves that this node is on the same LAN
+    // as the clients. Gossip proves nothing, because it may use another network.
     if (outranked?.mac !== undefined && answers.includes(outranked.mac)) this.#take(nextTerm(ballot.others));
     else if (outranked !== undefined) effects.push({ kind: "ask", mac: outranked.mac });
     let role = roleOf(own(), ballot);
@@ -166,7 +188,7 @@ export class AddressCore {
     return effects;
   }
 
-  /** Returns the id of the member whose machine has last answered this node's probes. */
+  /** Returns the id of the node whose machine last responded to this node's probes of the address. */
   #answering({ others }: Ballot): string | undefined {
     return others.find(({ mac }) => mac !== undefined && mac === this.#watch?.mac)?.id;
   }
@@ -185,14 +207,21 @@ export class AddressCore {
     };
   }
 
-  /** A node whose link or reach has just returned lets the others go first, or it would take the address back between all outages. */
+  /**
+   * Returns this node's eligibility for the address. A node whose link or connectivity has just recovered
+   * ranks last. Otherwise a flapping node would take the address back between outages.
+   */
   #fitness(nowMs: number, { fitness, isRestarting }: Ballot): number {
     if (isRestarting && this.#term !== undefined) return this.#standing.fitness;
     const yields = nowMs < this.#steadyMs && this.#term === undefined;
     return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
   }
 
-  /** The LAN tells of a new holder sooner than gossip. A routine announcement would call clients back just before the address goes. */
+  /**
+   * Postpones the routine announcement of the address if another node has claimed it on the LAN. The LAN
+   * reveals a new owner sooner than gossip does, and an announcement would draw clients back just before this
+   * node releases the address.
+   */
   #deferAnnouncement(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
     if (this.#announcement.intervalMs < ANNOUNCE_MS || !hasMemberAnswered(others, answers)) return;
     this.#announcement.dueMs = Math.max(this.#announcement.dueMs, nowMs + RENEW_MS);
@@ -204,12 +233,13 @@ export class AddressCore {
       this.#stranger = undefined;
     }
     const mac = answers.find((answer) => !isMember(answer));
-    // Beside a live holder, only that one reports it. It asks with each announcement.
+    // While a live node owns the address, only the owner reports a conflict with a foreign machine. The owner
+    // probes for conflicts with each announcement.
     if (mac === undefined || (this.#term === undefined && holderAmong(others) !== undefined)) return;
     this.#stranger = { mac, untilMs: nowMs + 2 * ANNOUNCE_MS };
   }
 
-  /** Reports whether this node becomes the holder now. Otherwise adds its probes to `effects`. */
+  /** Reports whether this node may take the address now. If not, adds the next probes to `effects`. */
   #mayTake(nowMs: number, { role, ballot, answers, effects }: {
     role: Role & { kind: "elected" | "successor" };
     ballot: Ballot;
@@ -226,7 +256,8 @@ export class AddressCore {
     watch.ticksAhead = isAhead ? watch.ticksAhead + 1 : 0;
     if (watch.ticksAhead >= ADVANTAGE_TICKS) return true;
     const mayReturn = nowMs - watch.sinceMs < RESTART_S * 1_000 && role.kind === "elected";
-    // A member that was declared dead has lost its right, even if its machine, or a switch in its name, still answers.
+    // Ignores responses from nodes that were declared dead. Such a node has lost the right to the address,
+    // even if the machine, or a switch on the machine's behalf, still responds.
     const dead = ballot.hasSmallFrames
       ? []
       : ballot.others.filter(({ isLive, hasLeft }) => !isLive && !(hasLeft && mayReturn));
@@ -237,7 +268,8 @@ export class AddressCore {
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
     effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
-    // Silence proves nothing if the holder has never answered, or if this node's own cable is out.
+    // Unanswered probes prove nothing if the owner has never responded, or if this node's own cable is
+    // unplugged. The roll call rules out the latter.
     const hasFallenSilent = ++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined;
     if (role.kind === "successor" && hasFallenSilent && watch.reachedAt === undefined) {
       effects.push({ kind: "roll-call" });
@@ -261,7 +293,7 @@ export class AddressCore {
       effects.push({ kind: "assign", lifetimeS });
       if (hasSmallFrames) effects.push({ kind: "ask" });
     }
-    // Another holder may have led clients to itself.
+    // Announces again when the set of rival owners changes, because a rival may have drawn clients to itself.
     const rivals = others.filter(({ isLive, term }) => isLive && term !== undefined).map(({ id }) => id)
       .join();
     if (rivals !== this.#rivals) this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
@@ -273,20 +305,29 @@ export class AddressCore {
   }
 }
 
-/** Returns how long the holder's machine keeps the address without its agent, seconds. */
+/**
+ * Returns the lifetime of the address assignment, in seconds. This is how long the owner's machine keeps the
+ * address if the agent stops renewing it.
+ */
 function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Ballot): number {
   if (hasSuccessor) return ballot.isRestarting ? RESTART_S + LIFETIME_S : LIFETIME_S;
   return ballot.servesEndlessly ? ENDLESS_LIFETIME_S : LONE_LIFETIME_S;
 }
 
-/** Like `elect`. A node with small frames has outdated standings, so it goes by the LAN alone: it has the address if nobody else does. */
+/**
+ * Returns this node's role, normally by `elect`. A node whose link drops large packets has outdated election
+ * state, so it relies on the LAN alone and takes the address if no other machine has it.
+ */
 function roleOf(own: Standing, ballot: Ballot): Role {
   if (!ballot.hasSmallFrames || own.fitness === FITNESS.unfit) return elect(own, ballot);
   if (own.term !== undefined) return { kind: "holder", hasSuccessor: true };
   return { kind: "elected", term: nextTerm(ballot.others), isHandOver: false };
 }
 
-/** Reports whether a node with small frames sees on the LAN that another member has the address. */
+/**
+ * Reports whether this node, whose link drops large packets, must release the address because another node
+ * has claimed it on the LAN.
+ */
 function isDisplaced({ hasSmallFrames = false, others }: Ballot, answers: readonly string[]): boolean {
   return hasSmallFrames && hasMemberAnswered(others, answers);
 }
@@ -295,7 +336,7 @@ function hasMemberAnswered(others: Ballot["others"], answers: readonly string[])
   return answers.some((answer) => others.some(({ mac }) => mac === answer));
 }
 
-/** Reports whether a less fit node has the address because this one reaches less. */
+/** Reports whether a less eligible node owns the address only because this node has worse connectivity. */
 function isPassedOver(reach: Reach, { fitness, others }: Ballot): boolean {
   const holder = holderAmong(others);
   return holder !== undefined && holder.fitness < fitness && shortfallOf(holder) < shortfallOf(reach);
@@ -306,13 +347,19 @@ function probesUntilUnused({ hasSmallFrames, selfId, others }: Ballot): number {
   return SMALL_FRAMES_PROBES + PROBES_PER_RANK * others.filter(({ id }) => id < selfId).length;
 }
 
-/** Returns the packets of the next probe. After an unanswered one it asks all machines, and repeatedly the one that answered last. */
+/**
+ * Returns the packets of the next probe. After an unanswered probe, the next probe is broadcast, and also
+ * sent several times to the machine that responded last.
+ */
 function probesOf({ unanswered, mac }: Watch): AddressEffect[] {
   if (unanswered === 0 || mac === undefined) return [{ kind: "ask", mac }];
   return [{ kind: "ask" }, ...Array<AddressEffect>(PROBE_COPIES).fill({ kind: "ask", mac })];
 }
 
-/** Returns the reason why a node does not use an address for which the machine with this MAC address answers. */
+/**
+ * Returns the message that the floating address cannot be used, because a foreign machine with this MAC
+ * address already has it.
+ */
 export function strangerProblem(mac: string): string {
   return `another machine has it (MAC address ${mac})`;
 }
