@@ -93,7 +93,10 @@ export function checkPullPolicy(policy: string): void {
   );
 }
 
-/** Throws `denied` if a service has an image that another application has built, and like {@linkcode checkClientDigest}. */
+/**
+ * Throws `denied` if a service uses an image that another application has built. Also throws the errors of
+ * {@linkcode checkClientDigest}.
+ */
 export function checkImages({ name, services }: Application, action: string): void {
   for (const { name: service, template } of services) {
     checkClientDigest(template!);
@@ -108,7 +111,10 @@ export function checkImages({ name, services }: Application, action: string): vo
   }
 }
 
-/** Throws `invalid` for what an application cannot take over, and `denied` if a client that is no administrator chooses versions. */
+/**
+ * Validates a migration from Docker. Throws `invalid` if the application cannot be migrated as requested, and
+ * `denied` if a client without the admin role specifies image digests.
+ */
 export function checkTakeOver(
   application: Application,
   { takeOver, client, action }: { takeOver: TakeOver; client?: Principal; action: string },
@@ -177,7 +183,8 @@ export function applicationAddresses(name: string, services: readonly Service[])
     if (spec.ports.length > 0) add({ kind: "name", value: serviceLabel(name, service.name) }, service.name);
     for (const address of addressesOf(spec)) add(address, service.name);
   }
-  // A service without replicas keeps its routes. It may share them with another, as the idle half of a blue-green pair does.
+  // A service without replicas keeps its routes. It may share them with another service, as the idle half of
+  // a blue-green pair does.
   for (const service of services.filter((each) => !active.includes(each))) {
     for (const address of addressesOf(specOf(service)).filter(isOfDomain)) {
       owners.set(`${address.kind}/${address.value}`, { address, service: service.name });
@@ -277,7 +284,10 @@ export function notFound(name: string): RuntimeError {
   );
 }
 
-/** Returns the error for a revision that another record names. Records arrive in any order. */
+/**
+ * Returns the error for a revision that a record refers to but that has not reached this node yet. Records
+ * arrive in any order.
+ */
 export function notReceived(action: string, revision: string): RuntimeError {
   return refusal(
     action,

@@ -14,7 +14,10 @@ const MAX_SKEW_MS = 60_000;
  */
 const VISIBLE_MS = 10_000;
 
-/** Latest result of a step. `count` is the number of consecutive failures; 0 after a success. */
+/**
+ * Result of the latest attempt at a step. `count` is the number of consecutive failures, or 0 after a
+ * success.
+ */
 export interface StartFailure {
   reason: string;
   count: number;
@@ -33,9 +36,12 @@ export class AppMemory {
   readonly #seen = new Set<string>();
   readonly #busy = new Set<string>();
   readonly #failures = new Map<string, StartFailure>();
-  /** The running steps that count for {@linkcode MAX_STARTS_UNDER_WAY}, with the time at which each stops counting. */
+  /**
+   * The running steps that count towards {@linkcode MAX_STARTS_UNDER_WAY}, each with the time at which it
+   * stops counting.
+   */
   readonly #paced = new Map<string, number>();
-  /** The steps that {@linkcode takePaced} has turned away in this evaluation, and in the one before. */
+  /** The steps that {@linkcode takePaced} has postponed in the current evaluation and in the previous one. */
   #postponed = { now: new Set<string>(), before: new Set<string>() };
   #wakeMs = Infinity;
 
@@ -99,7 +105,10 @@ export class AppMemory {
     return this.hasHeld(`up ${id} ${generation} ${restarts} ${startedAtMs}`, durationMs, nowMs);
   }
 
-  /** Lets all delays of steps end soon, after the clock was set back. */
+  /**
+   * Caps all step delays after the system clock was set back, so that they do not last until the clock
+   * catches up.
+   */
   limitDelays(nowMs: number): void {
     for (const step of this.#paced.keys()) this.#paced.set(step, nowMs + SLOW_START_MS);
     for (const failure of this.#failures.values()) {
@@ -118,7 +127,10 @@ export class AppMemory {
     return true;
   }
 
-  /** Like {@linkcode take}, but also returns false while too many steps that were taken like this are running. */
+  /**
+   * Marks a step as running, subject to the concurrency limit {@linkcode MAX_STARTS_UNDER_WAY}. Returns false
+   * if the limit is reached or the step is already running.
+   */
   takePaced(step: string, nowMs: number): boolean {
     for (const [other, untilMs] of this.#paced) if (untilMs <= nowMs) this.#paced.delete(other);
     if (this.#paced.size >= MAX_STARTS_UNDER_WAY) {
@@ -131,12 +143,17 @@ export class AppMemory {
     return true;
   }
 
-  /** Lets another step take the place of one of {@linkcode takePaced}. Returns false if it had none. */
+  /**
+   * Stops counting a step towards the concurrency limit of {@linkcode takePaced}. Returns false if the step
+   * was not being counted.
+   */
   release(step: string): boolean {
     return this.#paced.delete(step);
   }
 
-  /** Reports whether a step was due in the last evaluation, but had to wait for a place. */
+  /**
+   * Returns whether a step was due in the previous evaluation, but was postponed by the concurrency limit.
+   */
   isPostponed(step: string): boolean {
     return this.#postponed.before.has(step);
   }

@@ -11,7 +11,10 @@ import { publishedDomains } from "../../../spec/domain.ts";
 import { MAX_ROUTES } from "../../../spec/limits.ts";
 import { httpPortsOf, parseRoute, parseRouting } from "../../../spec/routing.ts";
 
-/** Returns the routes in revisions of an application, of which the first is in force. Reports invalid ones to `onInvalid`. */
+/**
+ * Returns the HTTP routes of the given revisions of an application. The first revision is the one in force.
+ * Invalid routes are reported to `onInvalid`.
+ */
 export function applicationRules(
   application: string,
   { revisions, onInvalid }: {
@@ -47,7 +50,10 @@ export function applicationRules(
   };
 }
 
-/** If any route is invalid, which only a faulty node stores, the paths of all are refused, so that no other service gets them. */
+/**
+ * Parses the routes of a service. If any is invalid, which only a faulty node can cause, returns rules that
+ * reject requests to all of the service's paths, so that no other service receives those requests.
+ */
 function rulesOf(template: VmSpawnRequest, onInvalid: (error: unknown) => void): PathRule[] | undefined {
   try {
     return parseRouting(template, { isService: true });
@@ -57,7 +63,7 @@ function rulesOf(template: VmSpawnRequest, onInvalid: (error: unknown) => void):
       try {
         return parseRoute(create(HttpRouteSchema, { domain, path, match, isRefused: true }));
       } catch {
-        return []; // no request has this host and path
+        return []; // no request can match an invalid host or path, so no rule is needed
       }
     });
   }

@@ -77,7 +77,10 @@ export class AppsCore {
   readonly #dueMs = new Map<string, number>();
   /** Applications that have replicas but no record. */
   readonly #unrecorded = new Set<string>();
-  /** By application: the change whose writer has not begun its rollout, and when this node has first seen that. */
+  /**
+   * For each application, the change whose rollout the writing node has not begun yet, and when this node
+   * first noticed that.
+   */
   readonly #awaited = new Map<string, { counter: number; sinceMs: number }>();
   #sweepMs = 0;
   /** Time of the next check of {@linkcode AppsView.isCurrent}, in milliseconds since the epoch; 0 if this node is up to date. */
@@ -99,7 +102,11 @@ export class AppsCore {
     this.changed(application);
   }
 
-  /** Records that the node of a step `start` downloads a layer of this size. Returns whether another start can be due now. */
+  /**
+   * Records that the node running a `start` step is downloading an image layer of this size. A large download
+   * frees the step's place in the concurrency limit. Returns true if that happened, so that another start may
+   * be due.
+   */
   downloads({ application, key }: AppEffect, layerBytes: number): boolean {
     const hasMadeRoom = layerBytes >= LARGE_LAYER_BYTES &&
       this.#memories.get(application)?.release(key) === true;
@@ -135,7 +142,10 @@ export class AppsCore {
     }
   }
 
-  /** Shortens the waits, which would last until the clock has reached its former time again. */
+  /**
+   * Shortens all waits after the system clock was set back. They would otherwise last until the clock catches
+   * up.
+   */
   #clockSetBack(nowMs: number): void {
     this.#sweepMs = 0;
     this.#awaited.clear();
@@ -161,7 +171,8 @@ export class AppsCore {
     memory.begin();
     const steps = this.#steps(application, { memory, nowMs });
     const isPaced = steps.some(isAdditionalStart) && view.liveNodes().length > FEW_NODES;
-    // Each service gets its first replica before another gets its second, because that may need it.
+    // Start the first replica of every service before any second replica, because second replicas may depend
+    // on the other services.
     if (isPaced) steps.sort((a, b) => slotOf(a) - slotOf(b));
     const effects = steps.map((step) => ({ application, key: keyOf(step), step })).filter(({ key, step }) =>
       !memory.isBackingOff(key, nowMs) &&
@@ -175,7 +186,8 @@ export class AppsCore {
     const view = this.#view;
     const record = view.record(application);
     const known = view.rollout(application)?.value;
-    // A node that has failed in the middle of a halt never reports its end, and the rescheduler ignores instances that are stopping.
+    // Treat a replica as gone if its node failed while the rollout was stopping it. That node never reports
+    // the exit, and the rescheduler ignores replicas that are stopping.
     const isGone = ({ isLive, workload: { id, status } }: ListedInstance) =>
       !isLive && status === "stopping" && known?.halted.some((each) => each.id === id);
     const present = view.replicas(application).filter((instance) => !isGone(instance));
@@ -224,7 +236,9 @@ export class AppsCore {
     };
     const abandoned = !isBegun && known?.phase === "rolling" && view.revision(application, known.revision);
     if (abandoned) {
-      // If this rollout fails too, it must not return to a version from before the one that has the data now.
+      // If this rollout replaces the replicas of an abandoned one, first store those replicas as a partial
+      // revision. If this rollout fails too, it must not roll back to a version older than the one that now
+      // has the data.
       const earlier = { ...situation, revision: known.revision, target: abandoned };
       const kept = keptReplicas(earlier);
       const isReplaced = kept.some(({ id }) =>
@@ -261,12 +275,14 @@ export class AppsCore {
     }
     if (writer === this.#selfId) return true;
     if (!view.isLive(writer)) return isFirst();
-    // The writer has moved on to a newer revision, whose record is late: it can wait behind large contents.
+    // Do not take over if the writer is already rolling out a newer revision. That revision's record can
+    // arrive late, queued behind large file contents.
     const isOvertaken = rollout?.writer === writer && rollout.counter > counter &&
       numberOf(rollout.value.revision) > numberOf(record.revision);
     if (isOvertaken && Math.abs(nowMs - rollout.atMs) < UNKNOWN_MS) return false;
     if (isBegun) return false;
-    // By the writer's clock alone, a node whose own clock is ahead would take over at once.
+    // Measure the wait on the local clock. With the writer's timestamp, a node whose clock is ahead would
+    // take over at once.
     if (this.#awaited.get(application)?.counter !== counter) {
       this.#awaited.set(application, { counter, sinceMs: nowMs });
     }
@@ -274,12 +290,18 @@ export class AppsCore {
   }
 }
 
-/** Returns the slot of an additional start, from 1; 0 for other steps. */
+/**
+ * Returns the replica slot (starting at 1) if the step starts an additional replica, and 0 for any other
+ * step.
+ */
 function slotOf(step: AppStep): number {
   return step.kind === "start" && isAdditionalStart(step) ? step.request.replica!.slot : 0;
 }
 
-/** Reports whether a step starts a replica for which no other was stopped, and which takes over no volumes. */
+/**
+ * Returns whether a step starts an additional replica: one that does not replace a stopped replica or take
+ * over existing volumes.
+ */
 function isAdditionalStart(step: AppStep): boolean {
   return step.kind === "start" && step.generation === 1 &&
     (step.previousNodeId ?? step.lostNodeId) === undefined;

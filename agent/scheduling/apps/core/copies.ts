@@ -1,6 +1,7 @@
 /**
- * The `--copies` of an application: the number of copies for the volumes of all services that declare none. A revision stores it and the
- * next one inherits it, because a forgotten flag must neither replace the services nor leave new volumes without a mirror.
+ * Rules for an application's `--copies` setting: the number of copies for the volumes of services that do not
+ * declare their own. Each revision stores the setting and the next revision inherits it, because a forgotten
+ * flag must neither replace the services nor leave new volumes without a mirror.
  *
  * @module
  */
@@ -12,8 +13,9 @@ import { isSameTemplate } from "./releases.ts";
 type Settings = Pick<Mirroring, "wanted" | "requested">;
 
 /**
- * Returns the `--copies` that an application must have had, by the settings of the existing volumes of its services that declare no copies;
- * zero for none. For an application that was removed without its volumes, or whose revision does not state it.
+ * Infers an application's `--copies` setting from the existing volumes of the services that declare no
+ * number. Returns 0 if it had no such setting. Used when the application was removed but its volumes were
+ * kept, or when its revision does not record the setting.
  */
 export function copiesOfVolumes(volumes: readonly Settings[]): number {
   const requested = volumes.at(0)?.requested ?? 0;
@@ -22,17 +24,24 @@ export function copiesOfVolumes(volumes: readonly Settings[]): number {
 }
 
 interface CopiesOptions {
-  /** The application's `--copies`; 1 in the change that ends it, and zero for none. */
+  /**
+   * The application's `--copies` setting. It is 1 in the change that turns mirroring off, and 0 if there is
+   * no setting.
+   */
   copies: number;
   /** Services whose replicas can be kept, in order of preference. */
   earlier: readonly ServiceRelease[];
-  /** Returns the settings of the volumes that a service's replicas have; undefined if they have not started. */
+  /**
+   * Returns the copy settings of the volumes that a service's replicas use, or undefined if no replica has
+   * started.
+   */
   volumesOf: (release: ServiceRelease) => readonly Settings[] | undefined;
 }
 
 /**
- * Returns the services with the numbers of copies that apply in their templates. An otherwise unchanged service keeps its number, and so
- * its replicas, if the new one would change no volume.
+ * Returns the services with the effective number of volume copies set in their templates. If the new number
+ * would not affect any volume, an otherwise unchanged service keeps its old number, so that its replicas are
+ * not replaced.
  */
 export function withCopies(
   services: readonly Service[],
@@ -43,7 +52,8 @@ export function withCopies(
       ...service,
       template: { ...service.template!, volumeCopies },
     });
-    // A workload that became a service does not tell where its number comes from.
+    // `declaredCopies` is undefined for a service that was converted from a standalone workload. The origin
+    // of its number is unknown, so use the larger number.
     const count = service.declaredCopies === undefined
       ? Math.max(service.template!.volumeCopies, copies)
       : service.declaredCopies || copies;
@@ -56,12 +66,15 @@ export function withCopies(
   });
 }
 
-/** Returns the number of copies that a service declares; zero for none. */
+/** Returns the number of volume copies that a service declares, or 0 if it declares none. */
 export function declaredCopies(service: Service): number {
   return service.declaredCopies ?? service.template!.volumeCopies;
 }
 
-/** Reports whether a revision declares these copies, for the application and for each of its services. */
+/**
+ * Returns whether a revision already declares these numbers of volume copies, both for the application and
+ * for each service.
+ */
 export function isSameCopies(
   revision: AppRevision,
   { services, copies = 0 }: { services: readonly Service[]; copies: number | undefined },
@@ -71,13 +84,19 @@ export function isSameCopies(
     revision.services.every(({ service }) => declaredCopies(service!) === declared.get(service!.name));
 }
 
-/** The services of a deployment that declare no copies, and the volumes that they mount, by name. */
+/**
+ * Names of the services in a deployment that do not declare a number of volume copies, and of the volumes
+ * that they mount.
+ */
 export interface Undeclared {
   services: string[];
   volumes: string[];
 }
 
-/** Returns those of the services that declare no copies, with their volumes. */
+/**
+ * Returns the names of the services that do not declare a number of volume copies, and the names of their
+ * volumes.
+ */
 export function undeclaredOf(services: readonly Service[]): Undeclared {
   const others = services.filter((service) => declaredCopies(service) === 0);
   return {

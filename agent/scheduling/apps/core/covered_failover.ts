@@ -1,4 +1,7 @@
-/** Tells what would keep a covered project from failing over. One service is enough for that, since all share its volume. Without I/O. */
+/**
+ * Finds what would prevent a project in a managed directory from failing over. One service can block the
+ * whole project, because all services share the directory's volume. Performs no I/O.
+ */
 
 import { posix } from "node:path";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -6,14 +9,19 @@ import { pinnedFolders, unpinnedPaths } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
 
-/** The services that fail over with a project's mirrored folder. */
+/**
+ * A project whose directory is a mirrored volume, and the services that fail over together with that volume.
+ */
 export interface CoveredProject {
   folder: string;
   volume: string;
   services: readonly Service[];
 }
 
-/** Returns undefined unless the project's whole folder is covered, and has copies. */
+/**
+ * Returns the project's directory, volume and services if the whole project directory is a managed directory
+ * with mirrors. Otherwise returns undefined.
+ */
 export function mirroredProject(
   services: readonly Service[],
   { home, volumes }: AppFolders,
@@ -26,14 +34,15 @@ export function mirroredProject(
   return isMirrored ? { folder: whole.path, volume: whole.volume, services: members } : undefined;
 }
 
-/** Returns the paths and devices that a service needs on any node to which it goes. */
+/** Returns the host paths and devices that a service needs on every node that runs it. */
 export function needsOfNode({ template }: Service): string[] {
   return [...unpinnedPaths(template!), ...template!.devices.map((each) => each.split(":")[0])];
 }
 
 /**
- * Returns why a project could not fail over, with the ways out; undefined if it could. `refusals` has a row for each other node,
- * with its verdict on each service. `isNew` means that the folder is not covered yet.
+ * Returns why a project could not fail over, with possible remedies, or undefined if it could. `refusals` has
+ * one row per other node, with that node's reason for rejecting each service. `isNew` means that the
+ * directory is not a managed directory yet.
  */
 export function failoverProblem(
   { folder, volume, services }: CoveredProject,
@@ -55,7 +64,8 @@ export function failoverProblem(
       "or list it in x-hypercore.shared_folders if every node has it";
     return problem(service, { need, remedy });
   }
-  // Other refusals, such as a lack of room, pass with time, and `check` reports them.
+  // Only missing paths and devices count. Other rejections, such as a lack of capacity, are temporary, and
+  // `check` reports them.
   const lacks = refusals.map((row) =>
     services.flatMap((service, at) =>
       needsOfNode(service).filter((need) => row[at].includes(need)).map((need) => ({ service, need }))

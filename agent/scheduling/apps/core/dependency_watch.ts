@@ -3,14 +3,18 @@ import { isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { allDependencies } from "./releases.ts";
 
-/** Detects when the dependencies of this node's replicas are healthy again, so that these need not wait for the end of their backoff. */
+/**
+ * Detects when the dependencies of this node's replicas become healthy again, so that the replicas can
+ * restart without waiting for their backoff to end.
+ */
 export class DependencyWatch {
   /** Names of the services that had a healthy replica at the last observation, by application. */
   readonly #healthy = new Map<string, ReadonlySet<string>>();
 
   /**
-   * Returns the ids of this node's replicas whose last missing dependency, direct or not, has become healthy since the previous call.
-   * Jobs and services without replicas are not missing. `releases` is called only if a service has become healthy.
+   * Returns the ids of this node's replicas whose last unhealthy dependency, direct or indirect, has become
+   * healthy since the previous call. Dependencies on jobs and on services without replicas are ignored.
+   * `releases` is called only if a service has become healthy.
    */
   observe(
     application: string,

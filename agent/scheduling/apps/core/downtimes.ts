@@ -1,24 +1,37 @@
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { absenceOf, isAvailable, type Observed, type Trouble, unhealthyTrouble } from "./troubles.ts";
 
-/** Time for which a rollout may leave a service without a replica before that is a trouble, milliseconds. */
+/**
+ * How long a rollout may leave a service without a serving replica before this is reported as a problem, in
+ * milliseconds.
+ */
 export const BRIEF_UPDATE_MS = 15_000;
 
-/** Tells the brief interruption by an update from an outage during one. It uses no other node's clock. */
+/**
+ * Distinguishes the brief interruption that an update causes from a real outage during the update. Uses only
+ * the local clock.
+ */
 export class Downtimes {
-  /** By application and service: since when no replica has served, in monotonic milliseconds. */
+  /**
+   * When each service lost its last serving replica, in monotonic milliseconds. Keyed by application and
+   * service name.
+   */
   readonly #sinceMs = new Map<string, Map<string, number>>();
 
   /**
-   * Takes note of an application's replicas, and must be called whenever they change. `services` are those of the revision that serves.
-   * Returns those that no replica of any revision serves, unless that has begun within {@linkcode BRIEF_UPDATE_MS}.
+   * Records the state of an application's replicas. Must be called whenever they change. `services` lists the
+   * services of the serving revision. Returns a problem for each service that has had no serving replica, of
+   * any revision, for longer than {@linkcode BRIEF_UPDATE_MS}.
    */
   observe(
     application: string,
     { services, observed, stoppedForUpdate = [], nowMs }: {
       services: readonly ServiceRelease[];
       observed: Observed;
-      /** See `AppRevision.stopped_services`. These count as down, unlike the services that an operator has stopped. */
+      /**
+       * Services that were stopped for this update; see `AppRevision.stopped_services`. They count as down,
+       * unlike services that an operator has stopped.
+       */
       stoppedForUpdate?: readonly string[];
       nowMs: number;
     },
@@ -38,7 +51,8 @@ export class Downtimes {
       const isStopped = !stoppedForUpdate.includes(name) &&
         replicaIds.every((id) => observed.suspendedIds?.includes(id));
       if (isStopped || ids.some((id) => isAvailable(id, observed))) return [];
-      // An agent that has just started cannot tell that the interruption is brief.
+      // On the first observation after the agent starts, the length of the interruption is unknown, so treat
+      // it as long.
       after.set(name, before === undefined ? -Infinity : before.get(name) ?? nowMs);
       const stalled = instances.find(({ impairment }) => impairment?.status === "stalled");
       if (stalled === undefined && nowMs - after.get(name)! < BRIEF_UPDATE_MS) return [];

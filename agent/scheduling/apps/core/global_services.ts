@@ -20,8 +20,9 @@ export interface LiveNode extends NodeAttributes {
 }
 
 /**
- * Returns the nodes that a global service should have, ordered by slot. A cordoned or unreachable node gets no replica, but stays if
- * it `keeps` the one that it has. `before` are its nodes so far, whose slots remain.
+ * Returns the nodes on which a global service should run, ordered by slot. A cordoned or unreachable node
+ * gets no new replica, but stays in the list if `keeps` returns true for it. `before` lists the service's
+ * current nodes, which keep their slots.
  */
 export function nodesFor(
   { template, isDisabled }: Service,
@@ -40,7 +41,7 @@ export function nodesFor(
   const nodes = before.filter((node) =>
     has(open, node) || ((has(eligible, node) || !has(live, node)) && keeps(node))
   );
-  // The slot of a node that leaves is not free before its replica has stopped.
+  // Do not reuse the slot of a node that is being dropped, because its replica may not have stopped yet.
   const taken = new Set(before.map(({ slot }) => slot));
   let slot = 0;
   for (
@@ -52,7 +53,10 @@ export function nodesFor(
   return nodes.sort((a, b) => a.slot - b.slot);
 }
 
-/** Returns a global service as it runs on a node: bound to it, with volumes of its own, and with folders that tie no other service. */
+/**
+ * Returns the variant of a global service for one node. It is bound to that node and has its own volumes, and
+ * its bind mounts do not pin other services to the node.
+ */
 export function onNode(service: Service, { id }: Pick<ReplicaNode, "id">): Service {
   const template = service.template!;
   const own = (volume: string) => volume + nodeSuffix(id);

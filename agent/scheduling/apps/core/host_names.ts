@@ -1,4 +1,7 @@
-/** The default host names of replicas, which outlast their containers. See docs/explanations/applications.md. */
+/**
+ * Computes the default host names of replicas, which stay the same when a container is replaced. See
+ * docs/explanations/applications.md.
+ */
 
 import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -7,20 +10,24 @@ import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.t
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { desiredReplicas, slotIdOf } from "./situation.ts";
 
-/** Number of hexadecimal digits of a default host name: as many as Docker's host names have. */
+/** Number of hexadecimal digits in a default host name, the same as in Docker. */
 const DIGITS = 12;
 
-/** Host names by slot id, for the slots whose name does not follow from that id. */
+/** Host names by slot id, for the replica slots whose host name is not derived from the slot id. */
 export type InheritedNames = Readonly<Record<string, string>>;
 
-/** Reports whether a service neither sets a host name, nor shares that of its node or of another service. */
+/**
+ * Returns whether a service gets a default host name: it does not set one, and does not share the host name
+ * of its node or of another service.
+ */
 export function usesDefaultHostname({ hostname, networkMode, hostNamespaces }: VmSpawnRequest): boolean {
   return hostname === "" && hasOwnNetwork({ networkMode }) && !hostNamespaces.includes("uts");
 }
 
 /**
- * Returns the `stored` names, updated with those that the replicas of `releases` have now. A single workload that became
- * a replica has its own name. Of several releases of a service, the last one counts.
+ * Returns the `stored` host names, updated with the current host names of the replicas in `releases`. A
+ * standalone workload that was converted to a replica keeps its own name. If a service has several releases,
+ * the last one wins.
  */
 export function inheritedNames(
   application: string,

@@ -1,4 +1,4 @@
-/** Which version of an image tag a service runs. See docs/explanations/applications.md. */
+/** Decides which version of an image tag a service runs. See docs/explanations/applications.md. */
 
 import type {
   ImageVersion,
@@ -7,13 +7,16 @@ import type {
   ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 
-/** What an application knows about one tag. */
+/** What an application knows about one image tag: the digest in use, and the last pull. */
 export type KnownVersion = Omit<ImageVersion, "$typeName">;
 
-/** The version of its image that a service has. */
+/** The image name and digest that a service runs. */
 export type RunImage = Omit<ServiceImage, "$typeName">;
 
-/** Returns the image of each enabled service whose version is known. Of several releases of a service, the first such one counts. */
+/**
+ * Returns the image of each enabled service whose digest is known. If a service has several releases, the
+ * first with a known digest wins.
+ */
 export function runImages(releases: readonly ServiceRelease[]): RunImage[] {
   const images = new Map<string, RunImage>();
   for (const { name, template, isDisabled } of releases.map(({ service }) => service!)) {
@@ -24,20 +27,24 @@ export function runImages(releases: readonly ServiceRelease[]): RunImage[] {
   return [...images.values()];
 }
 
-/** Reports whether a deployment asks the registry about a service's tag. `policy` is the one that applies; undefined if its image stays. */
+/**
+ * Returns whether a deployment should ask the registry for the current version of a service's image tag.
+ * `policy` is the effective pull policy, or undefined if the service keeps its image.
+ */
 export function isPullDue(
   { pullRefreshSeconds }: Service,
   { policy, known, nowMs }: { policy?: string; known?: KnownVersion; nowMs: number },
 ): boolean {
   if (known?.isDue && policy !== undefined && policy !== "never") return true;
   if (policy !== "refresh") return policy === "always";
-  // A time in the future comes from a clock that was ahead.
+  // Use the absolute difference, because a pull time in the future means that a clock was ahead.
   return Math.abs(nowMs - Number(known?.pulledAtMs ?? 0)) >= pullRefreshSeconds * 1000;
 }
 
 /**
- * Returns the digest of a service without an answer of the registry: that of a pending pull, that with which the tag runs in the
- * services `before`, or the last known one. Empty if the first replica's node must resolve the tag.
+ * Returns the image digest to use for a service without an answer from the registry. In order of preference:
+ * the digest of a pending pull, the digest that the services in `before` run for this tag, or the last known
+ * digest. Returns "" if the first replica's node must resolve the tag.
  */
 export function keptDigest(
   { name, template }: Service,
@@ -49,7 +56,7 @@ export function keptDigest(
   return earlier?.template?.imageDigest || (known?.digest ?? "");
 }
 
-/** Returns the entry of a tag that was pulled just now. */
+/** Returns the version entry for an image tag that was just pulled. */
 export function pulledVersion(
   { imageRef, digest }: { imageRef: string; digest: string },
   { nowMs, isPending }: { nowMs: number; isPending: boolean },
@@ -57,7 +64,10 @@ export function pulledVersion(
   return { imageRef, digest, latestDigest: digest, pulledAtMs: BigInt(nowMs), isPending, isDue: false };
 }
 
-/** Returns the pending pulls that all services with their tag have taken, as no longer pending. */
+/**
+ * Returns the entries of pending pulls whose digest is now used by every service with that tag, marked as no
+ * longer pending.
+ */
 export function takenVersions(known: readonly KnownVersion[], services: readonly Service[]): KnownVersion[] {
   return known.filter(({ imageRef, digest, isPending }) => {
     const users = services.filter(({ template }) => template!.imageRef === imageRef);
@@ -65,7 +75,10 @@ export function takenVersions(known: readonly KnownVersion[], services: readonly
   }).map((version) => ({ ...version, isPending: false }));
 }
 
-/** Returns the entries whose version was rolled back or has failed, with the one that the services run. Pending pulls stay. */
+/**
+ * Returns corrected entries for the image tags whose recorded digest is not running, because its rollout
+ * failed or was rolled back. Each gets the digest that the services run. Pending pulls are not changed.
+ */
 export function servingVersions(
   known: readonly KnownVersion[],
   services: readonly Service[],

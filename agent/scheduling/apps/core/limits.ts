@@ -1,44 +1,62 @@
 /** Limits and delays of applications. Each limit has a test that reaches it. */
 
 /**
- * Maximum number of applications in the cluster. Each has up to a dozen records, plus one per config, secret or folder. Further
- * ones are refused.
+ * Maximum number of applications in the cluster. Each has up to a dozen records, plus one per config, secret
+ * or directory.
  */
 export const MAX_APPLICATIONS = 1_024;
-/** Maximum number of services of an application. Further ones are refused. */
+/** Maximum number of services in an application. */
 export const MAX_SERVICES = 128;
-/** Maximum number of replicas of an application, over all services. Further ones are refused. */
+/** Maximum total number of replicas in an application. */
 export const MAX_APP_REPLICAS = 1_024;
 /**
- * Maximum number of configs, secrets and folders that an application includes from its Compose file. Further ones are refused.
+ * Maximum number of configs, secrets and directories that an application can include from its Compose file.
  */
 export const MAX_CONTENTS = 256;
-/** Maximum size of the Compose files and env files that a revision keeps, with their paths, bytes. More are refused. */
+/**
+ * Maximum total size of the Compose files and env files that a revision stores, including their paths, in
+ * bytes.
+ */
 export const MAX_PROJECT_BYTES = 500_000;
-/** Number of revisions that are kept per application. Beyond it, or if their quota is nearly full, the oldest are removed. */
+/**
+ * Number of revisions that are kept per application. The oldest are deleted beyond this number, or earlier if
+ * the storage quota for revisions is nearly full.
+ */
 export const MAX_REVISIONS = 10;
-/** Share of the quotas for revisions and contents beyond which old revisions are removed early. Below that at which `check` warns. */
+/**
+ * Fraction of the quotas for revisions and file contents above which old revisions are deleted early. It is
+ * lower than the fraction at which `check` warns.
+ */
 export const EVICTION_START = 0.75;
-/** Share down to which they are then removed, so that not each rollout has to search for some. */
+/**
+ * Fraction of the quotas at which the early deletion of old revisions stops. The gap to {@linkcode
+ * EVICTION_START} keeps every rollout from having to search for revisions to delete.
+ */
 export const EVICTION_END = 0.7;
-/** Age from which a revision or content that no application refers to cannot belong to a change in progress, milliseconds. */
+/**
+ * Age after which an unreferenced revision or file content can no longer belong to a change in progress, and
+ * may be deleted, in milliseconds.
+ */
 export const ORPHAN_MS = 24 * 3_600_000;
 
 /** Maximum time between the start of a replica and its first successful health check, milliseconds. */
 export const READY_MS = 300_000;
 /**
- * Time after its start period for which a rollout waits for the result of an optional health check, milliseconds. A check with the
- * default settings has failed by then.
+ * How long a rollout waits for the result of an optional health check after the check's start period, in
+ * milliseconds. A failing check with the default settings has been reported by then.
  */
 export const OPTIONAL_HEALTH_MS = 150_000;
 /** Uptime after which a replica without a health check is ready if it replaces nothing and has not crashed, milliseconds. */
 export const FIRST_UPTIME_MS = 1_500;
 /**
- * Time that a new service with a volume may need until others can use it, in milliseconds. Databases accept no connections while
- * they create their data.
+ * How long a new service with a volume may take before other services can use it, in milliseconds. Databases
+ * accept no connections while they initialize their data.
  */
 export const INITIAL_DATA_MS = 120_000;
-/** Number of restarts after which a new replica counts as failed. With the growing delays between them, they take two minutes. */
+/**
+ * Number of restarts after which a new replica counts as failed. With exponential backoff, these restarts
+ * take two minutes.
+ */
 export const MAX_RESTARTS = 8;
 /**
  * Number of restarts after which a new replica counts as failed if no other service is starting. Lower than
@@ -48,13 +66,20 @@ export const MAX_LONE_RESTARTS = 2;
 /** Number of failed starts after which a new replica counts as failed. Each start tries all nodes. */
 export const MAX_STARTS = 4;
 /**
- * Maximum number of an application's new replicas that start at the same time in a cluster of more than {@linkcode FEW_NODES}. Further
- * ones wait. Each start calls several nodes and is news for all, and with too many at once these calls time out and are repeated.
+ * `MAX_STARTS_UNDER_WAY` is the maximum number of an application's new replicas that start concurrently, in
+ * clusters with more than `FEW_NODES` nodes. Further starts wait. Each start calls several nodes and is
+ * broadcast to all, so too many at once cause timeouts and retries.
  */
 export const MAX_STARTS_UNDER_WAY = 6, FEW_NODES = 5;
-/** Time after which a start no longer counts for that, so that a few slow nodes hold up no rollout; milliseconds. */
+/**
+ * Time after which a start stops counting towards {@linkcode MAX_STARTS_UNDER_WAY}, in milliseconds. This
+ * keeps a few slow nodes from holding up a rollout.
+ */
 export const SLOW_START_MS = 60_000;
-/** Size of a layer from whose download on a start no longer counts for that, because it mainly waits for the network; bytes. */
+/**
+ * A start that downloads an image layer of at least this many bytes stops counting towards {@linkcode
+ * MAX_STARTS_UNDER_WAY}, because it mostly waits for the network.
+ */
 export const LARGE_LAYER_BYTES = 4 << 20;
 /**
  * Delay before old replicas are stopped after a successful rollout, in milliseconds. During this time, all nodes switch to the new
@@ -81,8 +106,9 @@ export const MAX_RETRY_MS = 300_000;
  */
 export const TAKEOVER_MS = 10_000;
 /**
- * Time after the end of its own rollout in which a minority still cleans up or rolls back, milliseconds. Once gossip has forgotten the
- * other nodes, it would take their replicas for missing.
+ * How long a node in a minority partition may still clean up or roll back after its own rollout has finished,
+ * in milliseconds. It must stop before gossip forgets the other nodes, or it would treat their replicas as
+ * missing.
  */
 export const MINORITY_CONTROL_MS = 3_600_000;
 /** Interval at which each node checks which applications it controls, milliseconds. */
@@ -92,11 +118,23 @@ export const SWEEP_MS = 5_000;
  * revision.
  */
 export const UNKNOWN_MS = 600_000;
-/** Time after which a cordoned or unreachable node without its global replica counts as having left the service, milliseconds. */
+/**
+ * How long a cordoned or unreachable node can be without its replica of a global service before the node is
+ * dropped from that service, in milliseconds.
+ */
 export const DRAINED_MS = 1_000;
-/** Time for which a replica may be on another node than the one whose network it joins, as during a move, milliseconds. */
+/**
+ * How long a replica may run on a different node than the replica whose network namespace it joins, for
+ * example during a move, in milliseconds.
+ */
 export const APART_MS = 60_000;
-/** Interval at which a withheld application looks at the one with which it opens, milliseconds. */
+/**
+ * How often an application that is not yet exposed checks whether the application that it must open with
+ * (`opensWith`) is serving, in milliseconds.
+ */
 export const OPENING_MS = 100;
-/** Time for which the failure of a rollout waits to see whether new replicas with data keep running, milliseconds. */
+/**
+ * How long a failing rollout waits to see whether its new replicas with data keep running, before it is
+ * marked as failed, in milliseconds.
+ */
 export const UNDECIDED_MS = 60_000;

@@ -11,8 +11,9 @@ export interface MirrorPortFacts {
 }
 
 /**
- * Returns a warning if the live nodes have too few ports for the mirrors that volumes still lack. `wanted` has their numbers of copies, by
- * name. Each mirror takes one port of its node while its volume is in use.
+ * Returns a warning if the live nodes have too few free ports for the mirrors that still have to be created.
+ * `wanted` maps volume names to the desired numbers of copies. Each mirror takes one port on its node while
+ * the volume is in use.
  */
 export function lackOfMirrorPorts(
   wanted: ReadonlyMap<string, number>,
@@ -33,7 +34,7 @@ export function lackOfMirrorPorts(
     (sum, { id }) => sum + Math.max(0, portsPerNode - (mirrors.get(id)?.length ?? 0)),
     0,
   );
-  // Without nodes, it is not ports that are missing.
+  // If no node accepts copies at all, the problem is not a lack of ports.
   if (needed <= free || nodes.length === 0) return undefined;
   return `the volumes need ${needed} more ports for mirrors, but only ${free} are left, so some will lack copies; ` +
     'add a node, or keep fewer copies with "volume set --copies"';

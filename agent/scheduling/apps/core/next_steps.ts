@@ -94,7 +94,8 @@ function roll(situation: Situation): AppStep[] {
   if (target.followsNodes) {
     const step = succeeded(situation, desired);
     if (!starts.rolling.isUnfinished) return [step];
-    // The rollback goes on, because its end would stop the new replicas that still serve.
+    // Keep the phase "failed" until the rollback of the rolling update has finished. Ending it now would stop
+    // the new replicas that still serve.
     const { addedIds, drainedIds, failures } = rollout;
     const problem = failures.at(0)?.problem ?? "";
     return [{ ...step, rollout: { ...step.rollout, phase: "failed", problem, addedIds, drainedIds } }];
@@ -138,10 +139,11 @@ function roll(situation: Situation): AppStep[] {
 }
 
 /**
- * Returns the next steps after a failed rollout, which keep the replicas of the serving revision running.
+ * Returns the next steps after a failed rollout. They keep the replicas of the serving revision running.
  *
- * If the node with the mirrored volumes of a stopped old replica has failed, only the rescheduling of its successor takes them over. The
- * successor is therefore stopped only once it has started elsewhere, or the old replica has.
+ * A stopped old replica may have mirrored volumes on a node that has failed. Only rescheduling the new
+ * replica fails those volumes over. So the new replica is stopped only after it, or the old replica, has
+ * started on another node.
  */
 function rollBack(situation: Situation): AppStep[] {
   const { serving, rollout, instances } = situation;
@@ -156,7 +158,8 @@ function rollBack(situation: Situation): AppStep[] {
       (!isLive || (status === "starting" && generation > 1n))
     );
     if (successor !== undefined) tolerated.add(successor.workload.id);
-    // The start of the old replica would stop a reachable successor.
+    // Do not start the old replica while its successor is on a live node, because that would stop the
+    // successor.
     return successor?.isLive !== true;
   });
   return keep(situation, desired, tolerated);
@@ -168,7 +171,8 @@ function survivors(situation: Situation): Set<string> {
   const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
     const instance = instances.get(replica.id);
-    // Without an instance, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
+    // Call `failureOf` only if there is an instance. Otherwise the call would keep the failed start in
+    // memory, and the next rollout would fail at once.
     return instance !== undefined && instance.workload.status !== "completed" &&
       (failureOf(situation, replica) === undefined || isRunning(instance.workload));
   });
@@ -176,8 +180,8 @@ function survivors(situation: Situation): Set<string> {
 }
 
 /**
- * Reports whether a missing replica must wait for a dependency, as it would in a failover. A replica goes missing if its node returns
- * without the volumes, or stays away after an outage of all nodes.
+ * Returns whether a missing replica must wait for a dependency before it starts, as it would in a failover. A
+ * replica is missing if its node came back without the volumes, or stayed down after an outage of all nodes.
  */
 function awaitsDependency(
   situation: Situation,
@@ -219,7 +223,8 @@ function keep(
     !isDesired.has(id) && !tolerated.has(id)
   ).filter((instance) => !awaitsSuccessor(situation, instance));
   for (const instance of unwanted) starts.stop(instance, delayOf(situation, instance));
-  // A rollout that this node does not know yet may have halted a replica again. Its start would stop its successor.
+  // This node may not know of a newer rollout yet, which may have halted an old replica again. Starting that
+  // replica would stop its successor.
   const mayBeOutdated = unwanted.some((instance) =>
     instance.isLive && isOfNewerRevision(situation, instance)
   );
@@ -241,7 +246,8 @@ function keep(
     if (
       isNew && waitOf({ ...situation, target: situation.serving! }, replica.release.service!) !== undefined
     ) continue;
-    // No other node can be about to report a global replica.
+    // Wait before restarting a missing replica, because some node may be about to report it. A global replica
+    // is bound to one node, so it needs no such wait.
     if (
       !isHalted && !isNew && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)
     ) {
@@ -276,12 +282,14 @@ function keep(
   return steps;
 }
 
-/** Returns a step if the global services of the serving revision should have other nodes. */
+/**
+ * Returns a step to update the global services of the serving revision if their set of nodes should change.
+ */
 function followNodes(situation: Situation): AppStep[] {
   const { serving, instances, memory, nowMs } = situation;
   const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
   if (services.length === 0) return [];
-  // A change of a node is no change of the application.
+  // Poll, because a change to a node does not trigger an evaluation of the application.
   memory.wakeAt(nowMs + SWEEP_MS);
   const live = situation.liveNodes();
   const ids: string[] = [];
@@ -302,13 +310,19 @@ function followNodes(situation: Situation): AppStep[] {
   return changed.length > 0 ? [{ kind: "follow", ids }] : [];
 }
 
-/** Reports whether a missing global replica should start: its node takes workloads, and the others of its service are not all stopped. */
+/**
+ * Returns whether a missing global replica should start: its node is live and not cordoned, and the service's
+ * other replicas are not all stopped.
+ */
 function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: DesiredReplica): boolean {
   const statuses = new Set(release.replicaIds.flatMap((id) => instances.get(id)?.workload.status ?? []));
   return isLive(node!.id) && !isCordoned(node!.id) && !(statuses.size === 1 && statuses.has("stopped"));
 }
 
-/** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
+/**
+ * Returns the ids of replicas that have failed over without a replica that joins their network namespace.
+ * They must be replaced, so that their successors start on the node with the joining replica's data.
+ */
 function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
   return desired.flatMap(({ id, release }) => {
     const own = instances.get(id);
@@ -319,8 +333,10 @@ function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly
 }
 
 /**
- * Returns how long to keep an obsolete replica running, in milliseconds. After a successful rollout, all nodes first need time to
- * switch to the new replicas. Replicas of a newer revision are probably not obsolete: this node has not yet received the record that
+ * Returns how long to keep an obsolete replica running, in milliseconds. After a successful rollout, all
+ * nodes first need time to switch to the new replicas.
+ *
+ * A replica of a newer revision is probably not obsolete. This node may not have received the record that
  * makes the revision the desired one, or the revision itself, which can take much longer.
  */
 function delayOf(situation: Situation, instance: ListedInstance): number {
@@ -359,7 +375,10 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
   };
 }
 
-/** Returns the step that ends a rollout as failed; none while it is too early to say which new replicas stay. */
+/**
+ * Returns the step that marks a rollout as failed. Returns no step while it is too early to tell which new
+ * replicas must be kept.
+ */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;
   if (isUndecided(situation) && !memory.hasHeld("undecided", UNDECIDED_MS, nowMs)) return [];

@@ -1,39 +1,48 @@
 import type { Usage } from "../../../workloads/admission.ts";
 
-/** What the replicas on a node compete for. */
+/** The resources that the replicas on a node compete for. */
 export const RESOURCES = ["memoryBytes", "milliCpus", "workloads", "addresses"] as const;
-/** Maximum number of assignments that one search tries. The change is then refused. */
+/**
+ * Maximum number of assignments of replicas to nodes that one search tries. If none of them fits, the change
+ * is rejected.
+ */
 export const MAX_PACKING_TRIES = 5_000;
 
-/** Replicas that must start on one node. */
+/** A set of replicas that must start on the same node. */
 export interface Bundle {
-  /** Workload ids. */
+  /** Workload ids of the replicas in the bundle. */
   ids: readonly string[];
-  /** Names of their services. Bundles with the same first one are spread. */
+  /** Names of the replicas' services. Bundles with the same first service are spread across nodes. */
   services: readonly string[];
-  /** Whether spreading is required, and not only preferred. */
+  /**
+   * Whether bundles of the same service must be on different nodes. If false, spreading is only preferred.
+   */
   isOnePerNode: boolean;
-  /** Names and digests of the images of those with volumes. Bundles with a common one are a stateful set, and spread first. */
+  /**
+   * Names and digests of the images of the replicas that have volumes. Bundles that share an image form a
+   * stateful set, and spreading them takes priority.
+   */
   images: readonly string[];
   needs: Usage;
-  /** Nodes that would admit each of them. */
+  /** Ids of the nodes that would admit every replica in the bundle. */
   nodeIds: readonly string[];
-  /** Returns how much the policies prefer one of these nodes; more is better. */
+  /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf: (nodeId: string) => number;
 }
 
-/** What is left on a node. */
+/** The free capacity of a node. */
 export interface Room extends Usage {
-  /** What an operator does to give it more addresses. */
+  /** Advice on how an operator can give the node more IP addresses. */
   addressRemedy?: string;
 }
 
-/** What is left on each node, by id. */
+/** The free capacity of each node, by node id. */
 export type Rooms = ReadonlyMap<string, Room>;
 
 /**
- * Returns the id of a node for each bundle, so that all fit; undefined if it finds no such assignment. Bin packing by backtracking: the
- * first search spreads the bundles, the second fills node after node.
+ * Assigns a node id to each bundle so that all bundles fit, or returns undefined if it finds no such
+ * assignment. This is bin packing by backtracking. The first search spreads the bundles, and the second fills
+ * one node after another.
  */
 export function pack(bundles: readonly Bundle[], rooms: Rooms): Map<Bundle, string> | undefined {
   const hardestFirst = bundles.toSorted((a, b) =>
@@ -86,7 +95,10 @@ function search(
   return assign(0) ? chosen : undefined;
 }
 
-/** Reports whether each bundle finds room wherever the others go, because they are too small to fill all of its nodes. */
+/**
+ * Returns whether every bundle will fit no matter where the others are placed, because the others are too
+ * small to fill all of its eligible nodes.
+ */
 export function fitInAnyOrder(bundles: readonly Bundle[], rooms: Rooms): boolean {
   const all = total(bundles.map(({ needs }) => needs));
   return bundles.every(({ needs, nodeIds }) => {
@@ -113,7 +125,7 @@ export function total(usages: readonly Usage[]): Usage {
   return usageBy((resource) => usages.reduce((sum, each) => sum + each[resource], 0));
 }
 
-/** Subtracts each resource, down to zero. */
+/** Subtracts `b` from `a` for each resource, clamping at zero. */
 export function minus(a: Usage, b: Usage): Usage {
   return usageBy((resource) => Math.max(0, a[resource] - b[resource]));
 }

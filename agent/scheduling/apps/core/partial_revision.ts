@@ -1,7 +1,10 @@
 /**
- * What stays of an update that has failed or was abandoned. A new replica that runs with data may be migrating it, or may have done
- * so, and then neither its end nor the old version is safe. Its service and the old versions of the others form a partial revision,
- * which becomes the serving one. So failovers, repairs and later updates all start from what runs.
+ * Decides what is kept of an update that has failed or was abandoned. A running new replica with data may be
+ * migrating that data, or may already have done so. Then neither stopping it nor returning to the old version
+ * is safe.
+ *
+ * Such services, together with the old versions of the other services, form a partial revision, which becomes
+ * the serving revision. Failovers, repairs and later updates then all start from what is actually running.
  *
  * @module
  */
@@ -25,22 +28,27 @@ import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareData, shareFiles, sharesMounts } from "./start_plan.ts";
 
-/** Returns the new replicas that run with data, or did when their node was last heard of. */
+/** Returns the new replicas that are running with writable data, or were when their node last reported. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
   return dataWriters(situation).filter(({ id }) => {
     const workload = situation.instances.get(id)?.workload;
     if (workload === undefined || situation.isStopped(id)) return false;
     const isFailingOver = workload.status === "starting" && workload.generation > 1n;
-    // One that its agent restarts for a failing health check has not exited by itself.
+    // Keep a replica that its agent is restarting after a failed health check, because the replica did not
+    // exit on its own.
     const isInterrupted = workload.status === "backing-off" && workload.exitReason === "unhealthy";
     return isRunning(workload) || isFailingOver || isInterrupted;
   });
 }
 
-/** Reports whether a new replica with data is starting or has only just started, so that it is too early to say whether it runs. */
+/**
+ * Returns whether a new replica with data is starting or has only just started, so that it is too early to
+ * tell whether it will keep running.
+ */
 export function isUndecided(situation: Situation): boolean {
   const { instances, memory, nowMs } = situation;
-  // Each is evaluated, because the memory drops observations that are not repeated.
+  // Use `filter` instead of `some` to evaluate every replica, because `memory` drops observations that are
+  // not repeated.
   return dataWriters(situation).filter((replica) => {
     if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
     const instance = instances.get(replica.id);
@@ -52,7 +60,10 @@ export function isUndecided(situation: Situation): boolean {
   }).length > 0;
 }
 
-/** Returns the partial revision with the `kept` replicas of the target, and the state of the rollout in which it serves. */
+/**
+ * Builds the partial revision that contains the `kept` replicas of the target revision. Also returns the
+ * rollout state in which that revision serves.
+ */
 export function partialRevision(
   situation: Situation,
   kept: readonly DesiredReplica[],
@@ -71,7 +82,8 @@ export function partialRevision(
     services,
     previous: lastComplete(rollout.serving, serving),
     backup: serving.backup,
-    // Either number would make the next repair convert the volumes of some services.
+    // If the two revisions differ in `copies`, store neither value. Either would make the next repair convert
+    // the volumes of some services.
     copies: target.copies === serving.copies ? target.copies : undefined,
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);
@@ -84,7 +96,7 @@ export function partialRevision(
         situation.revision,
         createHash("sha256").update(ids.join()).digest("hex").slice(0, 12),
       ),
-      // The others have yet to start, once their dependencies allow it.
+      // Only existing replicas serve. The remaining ones start later, once their dependencies allow it.
       servingIds: ids.filter((id) => rollout.servingIds.includes(id) || instances.has(id)),
       servingServices: services.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) =>
         service!.name
@@ -96,8 +108,9 @@ export function partialRevision(
 }
 
 /**
- * Returns a kept replica that is still unhealthy, if the target would give its image to another one that serves with data. Each
- * repetition of a failed update would otherwise cost a stateful set one more member.
+ * Returns a replica that was kept from a failed update and is still unhealthy, if the target revision would
+ * give the same image to another serving replica with data. Without this check, each retry of a failed update
+ * would break one more member of a stateful set.
  */
 export function spreadingFailure(situation: Situation): DesiredReplica | undefined {
   const { application, target, serving, rollout, instances } = situation;
@@ -118,7 +131,10 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
   });
 }
 
-/** Reports whether an old replica without data still gets the requests, because its kept successors with data do not serve. */
+/**
+ * Returns whether an old replica without data must keep receiving requests, because its successors were kept
+ * for their data but are not serving.
+ */
 export function awaitsSuccessor({ serving, instances }: Situation, { workload }: ListedInstance): boolean {
   const request = workload.sourceRequest;
   if (request?.replica === undefined || hasData(request) || !isServing(workload)) return false;
@@ -132,12 +148,18 @@ export function awaitsSuccessor({ serving, instances }: Situation, { workload }:
     );
 }
 
-/** Returns the key of the last revision that has served as a whole, given the serving one. */
+/**
+ * Returns the key of the last complete (not partial) revision that served, given the serving revision and its
+ * key.
+ */
 export function lastComplete(key: string, serving: AppRevision | undefined): string {
   return isPartial(key) && serving !== undefined ? serving.previous : key;
 }
 
-/** Returns the new replicas that can write to data; none if no revision has served yet. */
+/**
+ * Returns the new replicas that can write to persistent data. Returns an empty list if no revision has served
+ * yet.
+ */
 function dataWriters(situation: Situation): DesiredReplica[] {
   const { application, target, serving, rollout, instances, declaredBy } = situation;
   if (serving === undefined) return [];
@@ -153,7 +175,10 @@ function dataWriters(situation: Situation): DesiredReplica[] {
   });
 }
 
-/** Returns the names of the services that stay as the target has them: those of the `kept` replicas, and those that are tied to them. */
+/**
+ * Returns the names of the services that keep the target revision's version: the services of the `kept`
+ * replicas, and the services tied to them by a shared network, data, address or new dependency.
+ */
 function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
   const { application, target, serving, instances } = situation;
   const [before, after] = [serving!, target].map(({ services }) =>
@@ -178,7 +203,8 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
-      // An old version must not return to data that it has handed over, or that may be half migrated.
+      // An old version must not run again on data that it has handed over to another service, or that may be
+      // half migrated.
       const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);
@@ -187,7 +213,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
   return names;
 }
 
-/** Reports whether two services have a domain or a port that only one can have. */
+/** Returns whether two services claim the same domain or port. */
 function shareAddress(application: string, services: [Service, Service]): boolean {
   const [own, theirs] = services.map((service) =>
     applicationAddresses(application, [service]).filter(({ kind }) => !["name", "volume"].includes(kind))
@@ -202,8 +228,8 @@ function shareAddress(application: string, services: [Service, Service]): boolea
 }
 
 /**
- * Returns a release of the target with the image that its replicas run. If each has its own data, the update goes no further: the slots
- * without a kept replica have their old ones.
+ * Returns a release of the target revision, pinned to the image digest that its replicas run. If each replica
+ * has its own data, the update stops where it is: slots without a kept replica keep their old replica.
  */
 function keptRelease(
   release: ServiceRelease,
@@ -232,13 +258,16 @@ function keptRelease(
     outdated[oldId] = old.outdated[oldId] ?? old.service!;
     return oldId;
   });
-  // Added replicas that do not run are given up.
+  // Drop the replicas that the update added but that are not running.
   const count = Math.max(old.replicaIds.length, replicaIds.findLastIndex(isKept) + 1);
   if (!isGlobal && replicaIds.splice(count).length > 0) service.replicas = count;
   return { ...release, service, replicaIds, outdated, hostnames: { ...old.hostnames, ...release.hostnames } };
 }
 
-/** Drops the dependencies on absent services, and those that would close a cycle with the releases before them. */
+/**
+ * Removes dependencies on services that are not in `releases`, and dependencies that would form a cycle with
+ * earlier releases in the list.
+ */
 function withValidDependencies(releases: readonly ServiceRelease[]): ServiceRelease[] {
   const names = new Set(releases.map(({ service }) => service!.name));
   const valid: Service[] = [];

@@ -123,7 +123,10 @@ function settingsOf(service: Service): Record<string, string> {
   return settings;
 }
 
-/** Formats routes. Their users and headers are apart, because they can contain secrets. */
+/**
+ * Formats the routes of a service for a plan. Users and headers are returned separately, because they can
+ * contain secrets.
+ */
 function routingTexts({ port, routes }: HttpRouting): { routes: string; users: string; headers: string } {
   const texts = routes.map((route) => {
     const shown = { ...route, requestHeaders: [], responseHeaders: [] };
@@ -141,7 +144,7 @@ function routingTexts({ port, routes }: HttpRouting): { routes: string; users: s
   };
 }
 
-/** Formats backup settings as `--backup` takes them. */
+/** Formats a backup policy in the syntax of `--backup`. */
 function backupText({ everySeconds, stores, keep }: BackupPolicy): string {
   const parts = [
     everySeconds > 0 && `every=${intervalText(everySeconds)}`,
@@ -175,14 +178,18 @@ export function isNoChange(changes: readonly ServiceChange[]): boolean {
 }
 
 export interface Restoring {
-  /** Throws if the client may not replace the present services by those of the earlier revision. */
+  /**
+   * Throws if the client is not allowed to replace the current services with the services of the earlier
+   * revision.
+   */
   check?: (restored: readonly Service[], present: readonly Service[]) => void;
 }
 
 /**
- * Returns the revision to which a rollback without a number leads; undefined if there is none. `revisions` are ordered newest first.
+ * Returns the revision that `rollback` restores if no number is given, or undefined if there is none.
+ * `revisions` must be ordered newest first. The result is:
  *
- * - after an update that was kept in part, the revision that has served before it
+ * - after a partly kept update, the revision that served before that update
  * - the serving revision, unless it is already the desired one
  * - otherwise the latest earlier revision that has different settings and no failed rollout
  */
@@ -205,7 +212,10 @@ export function earlierRevision(
   )?.value;
 }
 
-/** Returns the services without the application's backup settings and copies, and the nodes, which a rollback does not change. */
+/**
+ * Returns a revision's services without the parts that a rollback does not change: the application-wide
+ * backup policy and number of copies, and the nodes.
+ */
 function declared({ services }: AppRevision): ServiceRelease[] {
   return services.map((release) => {
     const service = release.service!;
