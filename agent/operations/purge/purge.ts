@@ -172,8 +172,8 @@ export class Purge {
   }
 
   async #deleteSecrets({ secrets }: Inventory): Promise<void> {
-    for (const { name, otherUsers } of secrets) {
-      if (otherUsers.length === 0 && this.#request.secrets.includes(name)) {
+    for (const { name, otherUsers, possibleUsers } of secrets) {
+      if (otherUsers.length + possibleUsers.length === 0 && this.#request.secrets.includes(name)) {
         await this.#options.secrets.remove(name);
       }
     }

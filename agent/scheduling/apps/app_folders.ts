@@ -136,6 +136,23 @@ export function requireCompleteVolumes(
   }
 }
 
+/** Throws `precondition` if another application has migrated one of these volumes back to Docker, which has made the volume outdated. */
+export function requireCurrentVolumes(
+  volumes: readonly string[],
+  { own, store, volumeRecords }: AppFoldersOptions & { store: Pick<AppStore, "allFolders">; own: string },
+): void {
+  for (const [application, { outdated }] of volumes.length > 0 ? store.allFolders() : []) {
+    const name = volumes.find((each) =>
+      Object.hasOwn(outdated, each) && volumeRecords.holders(each).some(({ id }) => id === outdated[each])
+    );
+    if (application === own || name === undefined) continue;
+    const reason =
+      `"${application}" has migrated this volume back to Docker, so the data in the cluster is outdated; ` +
+      `run this project in Docker too, or delete the outdated data with "hypercore volume remove ${name}" and migrate both projects again with --from-docker`;
+    throw refusal(`mount volume "${name}"`, "precondition", reason);
+  }
+}
+
 function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }

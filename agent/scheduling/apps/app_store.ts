@@ -610,6 +610,11 @@ export class AppStore
     for (const prefix of [HOSTNAMES, VERSIONS_PREFIX]) await this.#records.remove(prefix + name);
   }
 
+  /** Reports whether an application has host names or image versions for its next deployment. They survive `down`, but not a purge. */
+  hasRecordsForRedeploy(name: string): boolean {
+    return [HOSTNAMES, VERSIONS_PREFIX].some((prefix) => this.#records.get(prefix + name) !== undefined);
+  }
+
   /**
    * Returns the host names that the replica slots of an application have inherited. They are kept after the
    * application is removed.

@@ -5,6 +5,7 @@
  */
 
 import { resolve } from "node:path";
+import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Inventory, PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -97,7 +98,24 @@ async function survey(command: PurgeCommand): Promise<Survey> {
   const { application, action, api } = command;
   const inventory = await api.client(AppService).getInventory({ application }).catch(api.failure(action));
   const local = isRootOnNode(command) ? await findLocalData(inventory, command) : undefined;
-  return { inventory, plan: planPurge(application, { inventory, local }) };
+  const lastUsers = await findLastUsers(inventory, command);
+  return { inventory, plan: planPurge(application, { inventory, local, lastUsers }) };
+}
+
+/** Returns the application that last mounted each volume of the inventory, by the volume's id. Omits volumes that no replica has mounted. */
+async function findLastUsers(
+  inventory: Inventory,
+  { action, api }: PurgeCommand,
+): Promise<Map<string, string>> {
+  const lastUsers = new Map<string, string>();
+  for (const { name } of inventory.volumes.filter(({ node }) => node?.isReachable)) {
+    const { volumes } = await api.client(VolumeService).list({ name }).catch(api.failure(action));
+    for (const { id, workload } of volumes) {
+      const replica = parseServiceName(workload);
+      if (replica !== undefined) lastUsers.set(id, replica.application);
+    }
+  }
+  return lastUsers;
 }
 
 /** Lists what will be deleted and what stays, and asks. Returns false, without a question, if there is nothing to delete. */

@@ -26,12 +26,21 @@ export interface PurgePlan {
   clearsNode: boolean;
 }
 
-/** Returns the plan for an application. `local` is absent unless root runs the command on the called node. */
+/** What a purge is planned from. */
+export interface PurgeFacts {
+  inventory: Inventory;
+  /** Absent unless root runs the command on the called node. */
+  local?: LocalData;
+  /** The application that last mounted each volume, by the volume's id. Version 0.4.0 left no other record of who uses a volume. */
+  lastUsers?: ReadonlyMap<string, string>;
+}
+
+/** Returns what a purge of an application deletes and what it leaves. */
 export function planPurge(
   application: string,
-  { inventory, local }: { inventory: Inventory; local?: LocalData },
+  { inventory, local, lastUsers }: PurgeFacts,
 ): PurgePlan {
-  const planner = new Planner(application, { inventory, local });
+  const planner = new Planner(application, { inventory, local, lastUsers });
   for (const volume of inventory.volumes) planner.addVolume(withDockerUsers(volume, { inventory, local }));
   planner.addSecrets();
   planner.addOtherNodes();
@@ -57,11 +66,15 @@ function withDockerUsers(
 
 class Planner {
   readonly plan: PurgePlan = { volumes: [], secrets: [], kept: [], postponed: [], clearsNode: false };
+  readonly #application: string;
   readonly #inventory: Inventory;
+  readonly #lastUsers: PurgeFacts["lastUsers"];
   readonly #isRoot: boolean;
   readonly #command: string;
 
-  constructor(application: string, { inventory, local }: { inventory: Inventory; local?: LocalData }) {
+  constructor(application: string, { inventory, local, lastUsers }: PurgeFacts) {
+    this.#application = application;
+    this.#lastUsers = lastUsers;
     this.#inventory = inventory;
     this.#isRoot = local !== undefined;
     this.#command = `"hypercore remove --purge ${application}"`;
@@ -75,12 +88,20 @@ class Planner {
     );
     const directory = node && mount;
     const subject = directory ? `The managed directory ${directory.path}` : `The volume ${name}`;
+    const lastUser = this.#lastUsers?.get(volume.id) ?? this.#application;
+    // The records name the users of managed directories, and the applications that have declared a volume as external.
+    const hasUnrecordedUser = !directory && ![this.#application, ...volume.externalIn].includes(lastUser);
     if (!isPurgeable(volume)) {
       const reason = isOwned
         ? `it is used by ${otherUsers.join(" and ")}`
         : "it is external, or has another owner";
       if (node !== undefined) kept.push(`${subject} stays, because ${reason}.`);
       else if (isOwned) kept.push(`The backups of the deleted volume ${name} stay, because ${reason}.`);
+    } else if (hasUnrecordedUser) {
+      postponed.push(
+        `${subject} stays, because the application "${lastUser}" was the last to use it. If "${lastUser}" no longer needs the data, ` +
+          `delete it with "hypercore volume remove ${name}", and run ${this.#command} again.`,
+      );
     } else if (directory && !this.#isRootOn(directory.node!.name)) {
       postponed.push(`${subject} stays on ${directory.node!.name}. ${this.#asRoot(directory.node!)}`);
     } else if (node?.isReachable === false) {
@@ -99,9 +120,19 @@ class Planner {
 
   addSecrets(): void {
     const { secrets, kept } = this.plan;
-    for (const { name, otherUsers } of this.#inventory.secrets) {
-      if (otherUsers.length === 0) secrets.push(name);
-      else kept.push(`The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`);
+    for (const { name, otherUsers, possibleUsers } of this.#inventory.secrets) {
+      if (otherUsers.length > 0) {
+        kept.push(`The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`);
+      } else if (possibleUsers.length > 0) {
+        kept.push(
+          `The secret ${name} stays, because version 0.4.0 did not record which secrets these applications used before it took them down: ` +
+            `${
+              possibleUsers.join(", ")
+            }. If none of them needs the secret, delete it with "hypercore secret remove ${name}".`,
+        );
+      } else {
+        secrets.push(name);
+      }
     }
   }
 

@@ -92,3 +92,28 @@ Deno.test("a purge names the volumes, copies and backups on a node that is down"
     "The backups of the volume shop_here stay on n3",
   ]);
 });
+
+Deno.test("a volume stays if an application without a record of it was the last to mount it", () => {
+  const inventory = create(InventorySchema, {
+    calledNode: N1,
+    volumes: [
+      { id: "1", name: "shop_db", node: N1, isOwned: true },
+      { id: "2", name: "shop_media", node: N1, isOwned: true },
+      { id: "3", name: "shop_feeds", node: N1, isOwned: true, externalIn: ["purged"] },
+    ],
+  });
+  const lastUsers = new Map([["1", "shop"], ["2", "blog"], ["3", "purged"]]);
+  const plan = planPurge("shop", { inventory, lastUsers });
+  assert.deepEqual(plan.volumes.map(({ name }) => name), ["shop_db", "shop_feeds"]);
+  assert.match(
+    plan.postponed.join(),
+    /^The volume shop_media stays, because the application "blog" was the last/,
+  );
+});
+
+Deno.test("a secret stays if an application that version 0.4.0 took down may use it", () => {
+  const secrets = [{ name: "shop_password", possibleUsers: ["blog"] }];
+  const plan = planPurge("shop", { inventory: create(InventorySchema, { calledNode: N1, secrets }) });
+  assert.deepEqual(plan.secrets, []);
+  assert.match(plan.kept.join(), /^The secret shop_password stays, .*: blog\. .*secret remove shop_password/);
+});

@@ -21,7 +21,7 @@ import type { AppStore } from "../app_store.ts";
 import { variantsOf } from "../app_volumes.ts";
 
 export interface ClaimSources {
-  store: Pick<AppStore, "folders" | "releases" | "revisions">;
+  store: Pick<AppStore, "folders" | "releases" | "revisions" | "hasRecordsForRedeploy">;
   volumeRecords: Pick<VolumeRecords, "registers">;
   /** A revision that is about to be stored. */
   next?: AppRevision;
@@ -53,7 +53,10 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   });
 }
 
-/** Like {@linkcode claimsOf}, without the volumes of which neither data nor backups exist. Returns undefined if no claim remains. */
+/**
+ * Like {@linkcode claimsOf}, but omits the volumes that have neither data nor backups. Returns undefined if no claim remains and the
+ * application leaves no other records. Empty claims show that the application was not taken down by version 0.4.0, which stored none.
+ */
 export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
   const claims = claimsOf(application, sources);
   const existing = new Set(sources.volumeRecords.registers().map(({ name }) => name));
@@ -61,7 +64,8 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
   const externalVolumes = claims.externalVolumes.filter((name) => existing.has(name));
   const convertedPaths = claims.convertedPaths.slice(-MAX_FOLDERS);
   const count = volumes.length + externalVolumes.length + claims.secrets.length + convertedPaths.length;
-  return count === 0 ? undefined : { ...claims, volumes, externalVolumes, convertedPaths };
+  if (count === 0 && !sources.store.hasRecordsForRedeploy(application)) return undefined;
+  return { ...claims, volumes, externalVolumes, convertedPaths };
 }
 
 /** Returns the paths that are or have been managed directories by an application's record, oldest first. */

@@ -41,7 +41,7 @@ import { isScheduleOf, OtherUsers, type UserSources } from "./other_users.ts";
 export interface AppInventoryOptions {
   nodeId: string;
   nodeName: string;
-  store: ClaimSources["store"] & UserSources["store"] & Pick<AppStore, "record" | "isKnown">;
+  store: ClaimSources["store"] & UserSources["store"] & Pick<AppStore, "record" | "isKnown" | "knownNames">;
   core: UserSources["core"] & Pick<ClusterCore, "unreachable">;
   enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
   appVolumes: Pick<AppVolumes, "used">;
@@ -70,20 +70,27 @@ export class AppInventory {
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
     // Another application that mounts the same volume may have taken it to Docker.
-    const outdatedIds = new Set(
-      [...store.allFolders()].flatMap(([, { outdated }]) => Object.values(outdated)),
-    );
+    const records = [...store.allFolders()];
+    const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({
       ...each,
       isOutdated: outdatedIds.has(each.id),
+      externalIn: records
+        .filter(([name, { claims }]) => name !== application && claims?.externalVolumes.includes(each.name))
+        .map(([name]) => name),
     }));
+    const possibleUsers = this.#downWithoutClaims().filter((name) => name !== application);
     return create(InventorySchema, {
       isDeployed: store.record(application) !== undefined,
       volumes: withUsers(volumes, { application, others, managedDirectories }),
       managedDirectories,
       plainDirectories: this.#plainDirectories(application, managedDirectories),
       secrets: secrets.list().filter(({ name }) => isNamedAfter(application, name))
-        .map(({ name }) => ({ name, otherUsers: others.ofSecret(name, { except: application }) })),
+        .map(({ name }) => ({
+          name,
+          otherUsers: others.ofSecret(name, { except: application }),
+          possibleUsers,
+        })),
       schedules: schedules.map(({ id, request }) => ({ id, name: request.name })),
       docker: this.#dockerRemains(application),
       convertedPaths: this.#convertedPaths(application),
@@ -194,6 +201,14 @@ export class AppInventory {
   /** Returns a test for the names of an application's volumes. It also holds for deleted volumes that only offsite backups still name. */
   listsName(application: string, claims = claimsOf(application, this.#options)): (name: string) => boolean {
     return (name) => isNamedAfter(application, name) || claims.volumes.includes(name);
+  }
+
+  /** Returns the names of the applications that version 0.4.0 took down, and that have not been deployed or purged since. */
+  #downWithoutClaims(): string[] {
+    const { store } = this.#options;
+    return store.knownNames().filter((name) =>
+      !store.names.has(name) && store.hasRecordsForRedeploy(name) && store.folders(name).claims === undefined
+    ).sort();
   }
 
   #otherUsers(): OtherUsers {

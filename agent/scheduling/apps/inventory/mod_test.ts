@@ -21,6 +21,8 @@ class Records {
   readonly revisions = new Map<string, AppRevision>();
   readonly folders = new Map<string, AppFolders>();
   readonly volumes: { id: string; name: string; holder: string; createdAtMs: number }[] = [];
+  /** The applications whose image versions are stored. */
+  readonly imageVersions = new Set<string>();
   readonly backedUp = new Set<string>();
   readonly secrets: string[] = [];
   readonly schedules: Request[] = [];
@@ -33,6 +35,8 @@ class Records {
     store: {
       names: this.deployed,
       record: (name: string) => this.deployed.has(name) ? {} : undefined,
+      knownNames: () => [...this.imageVersions],
+      hasRecordsForRedeploy: (name: string) => this.imageVersions.has(name),
       isKnown: (name: string) => this.revisions.has(name) || this.folders.has(name),
       revisions: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
       releases: (name: string) => this.revisions.get(name)?.services ?? [],
@@ -283,4 +287,17 @@ Deno.test("the applications that are down are found without reading all records 
   const down = records.inventory.down();
   assert.equal([...down.values()].flat().length, records.volumes.length);
   assert.equal(records.listings, 3);
+});
+
+Deno.test("an application that version 0.4.0 took down may use any secret, until it is deployed again", () => {
+  const records = new Records();
+  const possibleUsers = () => records.inventory.of("shop").secrets.flatMap((each) => each.possibleUsers);
+  records.secrets.push("shop_password");
+  records.imageVersions.add("shop").add("blog");
+  assert.deepEqual(possibleUsers(), ["blog"]);
+
+  records.up("blog", {});
+  assert.deepEqual(possibleUsers(), []);
+  records.down("blog");
+  assert.deepEqual(possibleUsers(), []);
 });

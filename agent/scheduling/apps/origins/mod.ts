@@ -8,7 +8,7 @@ import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { guardsOf } from "../../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
-import { requireCompleteVolumes } from "../app_folders.ts";
+import { requireCompleteVolumes, requireCurrentVolumes } from "../app_folders.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { checkEditedFiles, type FilledFilesOptions, withoutUnwrittenFiles } from "./filled_files.ts";
@@ -65,10 +65,9 @@ export class DataGuard {
     requireInnerPaths(proposal, present);
     requireSentFiles(proposal, present);
     requireCompleteCopies(proposal);
-    requireCompleteVolumes(services.flatMap(({ template }) => requestedVolumes(template!)), {
-      ...call,
-      own: application,
-    });
+    const volumes = services.flatMap(({ template }) => requestedVolumes(template!));
+    requireCompleteVolumes(volumes, { ...call, own: application });
+    requireCurrentVolumes(volumes, { ...call, own: application });
     const folders = nextRecord(proposal, present);
     if (Math.max(folders.origins.length, folders.mounts.length) > MAX_FOLDERS) {
       throw refusal(
