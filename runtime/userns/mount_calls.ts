@@ -6,7 +6,7 @@ import type { SecondMount } from "./second_mounts.ts";
 
 /** Numbers of system calls, which are the same on every architecture. */
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
-/** Older C libraries have no function for this call. */
+/** Number of the system call mknodat(2), for which older C libraries have no wrapper. */
 const SYS_MKNODAT = Deno.build.arch === "x86_64" ? 259n : 33n;
 const S_IFCHR = 0o20000n;
 const AT_FDCWD = -100n;
@@ -33,9 +33,12 @@ const [IFNAMSIZ, IFREQ_BYTES] = [16, 40];
 const [EINVAL, ENOENT] = [22, 2];
 const NONE = new Uint8Array(1);
 
-/** Stack of a child process that only sleeps, in bytes. */
+/** Stack size of the child process that creates namespaces and then only sleeps, in bytes. */
 const CHILD_STACK_BYTES = 64 << 10;
-/** Time after which such a child process ends by itself, in seconds, in case the agent was killed. */
+/**
+ * Time after which the child process that creates namespaces exits by itself, in seconds, in case the agent
+ * was killed.
+ */
 const CHILD_LIFETIME_S = 2n;
 
 /**
@@ -50,7 +53,10 @@ export interface IdExtent {
 /** An open namespace. Disposal closes its descriptor. */
 export interface OpenNamespace extends Disposable {
   readonly fd: number;
-  /** Path of the descriptor, valid as long as it is open. For bind mounts; other programs get the mounted file. */
+  /**
+   * Path of the descriptor in /proc, valid as long as the descriptor is open. Use it only as the source of a
+   * bind mount, and give other programs the mounted file.
+   */
   readonly path: string;
 }
 
@@ -58,7 +64,10 @@ export interface OpenNamespace extends Disposable {
  * System calls for mounts and namespaces, which Deno does not offer. Each method throws `failed` if its system call fails.
  */
 export class MountCalls {
-  /** Stacks of child processes, which must not be collected as garbage while the processes exist. */
+  /**
+   * Stacks of child processes. They are referenced here so that they are not garbage-collected while the
+   * processes exist.
+   */
   readonly #stacks = new Set<Uint8Array>();
 
   /** Opens a namespace by the path of its file. */
@@ -93,8 +102,9 @@ export class MountCalls {
   }
 
   /**
-   * Creates namespaces in a child process, because the kernel does not create user namespaces for a process with several threads. The
-   * child shares the agent's memory and files, so its creation takes microseconds. It sleeps until it is killed here.
+   * Creates namespaces in a child process, because the kernel does not create user namespaces for a process
+   * with several threads. The child shares the agent's memory and files, so creating it takes microseconds.
+   * The child sleeps until this method kills it.
    */
   async #create(
     kind: "user" | "net",
@@ -125,14 +135,15 @@ export class MountCalls {
   #activateLoopback(network: OpenNamespace): void {
     const { setns, socket, ioctl, close } = libc;
     using own = this.openNamespace("/proc/thread-self/ns/net");
-    // The first call shows that this thread may return to its namespace.
+    // Enter our own namespace first, to prove that this thread will be permitted to switch back.
     for (const { fd } of [own, network]) {
       if (setns(fd, CLONE_NEWNET) !== 0) throw this.#error("enter a network namespace");
     }
     const fd = socket(AF_INET, SOCK_DGRAM | O_CLOEXEC, 0);
     // The agent must not continue in the network of a container.
     if (setns(own.fd, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
-    // A socket belongs to the namespace in which it was created, and so does the interface that it refers to.
+    // The ioctl configures `lo` in the new namespace, because a socket stays in the network namespace in
+    // which it was created.
     const request = new Uint8Array(IFREQ_BYTES);
     request.set(cString("lo"));
     new DataView(request.buffer).setInt16(IFNAMSIZ, IFF_UP, true);
@@ -154,8 +165,8 @@ export class MountCalls {
   }
 
   /**
-   * Creates a mount point, and there a bind mount of a file or of a directory with the mounts below it. Unlike with {@linkcode bind},
-   * `isReadOnly` applies to all of them.
+   * Creates a mount point, and bind-mounts a file or directory on it, including submounts. Unlike with
+   * {@linkcode bind}, `isReadOnly` also applies to the submounts.
    */
   mountCopy(
     source: Pick<ForeignFile, "path">,
@@ -164,14 +175,17 @@ export class MountCalls {
     this.#mountTree({ ...mount, source: source.path, isRecursive: true });
   }
 
-  /** Gives a mount and those below it the options `nosuid` and, unless `keepsDevices` is set, `nodev`. */
+  /** Sets `nosuid` on a mount and its submounts, and also `nodev` unless `keepsDevices` is set. */
   disableSetuid(target: string, { keepsDevices = false } = {}): void {
     const set = MOUNT_ATTR_NOSUID | (keepsDevices ? 0n : MOUNT_ATTR_NODEV);
     if (this.#setAttributes(target, { set, isRecursive: true })) return;
     throw this.#error(`change the options of the mount "${target}"`);
   }
 
-  /** Unmounts the result of {@linkcode mountCopy} or {@linkcode mountMapped}, without passing that on to the original or to containers. */
+  /**
+   * Unmounts the result of {@linkcode mountCopy} or {@linkcode mountMapped}, without propagating the unmount
+   * to the source mount or to containers.
+   */
   unmountCopy(target: string): void {
     if (libc.mount(NONE, cString(target), NONE, MS_PRIVATE | MS_REC, NONE) !== 0) {
       const errno = lastErrno();
@@ -211,7 +225,8 @@ export class MountCalls {
     const mapping = { set: MOUNT_ATTR_IDMAP, users };
     if (this.#setAttributes(tree, { ...mapping, isRecursive })) return;
     if (!isMappingOptional) throw this.#error(`map the file owners of "${source}"`);
-    // One mount such as /proc fails the call for all. The topmost may still work.
+    // A single submount that cannot be ID-mapped, such as /proc, fails the recursive call. Try to map only
+    // the topmost mount.
     this.#setAttributes(tree, mapping);
   }
 
@@ -223,7 +238,8 @@ export class MountCalls {
     if (tree < 0) throw this.#error(`open "${source}"`);
     try {
       if (users !== undefined) this.#mapOwners(tree, { ...mount, users });
-      // Private by default, because the copy of a shared mount would pass unmounts on to the original.
+      // Propagation is private by default, because a copy of a shared mount would propagate unmounts to the
+      // source mount.
       const propagation = PROPAGATIONS[mount.propagation ?? "rprivate"];
       if (
         !this.#setAttributes(tree, { set: isReadOnly ? MOUNT_ATTR_RDONLY : 0n, propagation, isRecursive })
@@ -255,19 +271,20 @@ export class MountCalls {
   }
 
   /**
-   * Makes a directory a shared mount, so that mounts below it appear also in other mount namespaces. Does nothing if it is one already.
+   * Makes a directory a shared mount, so that mounts below it also appear in other mount namespaces. Does
+   * nothing if it is already shared.
    */
   share(path: string): void {
     const share = () => libc.mount(NONE, cString(path), NONE, MS_SHARED | MS_REC, NONE);
     if (share() === 0) return;
     const errno = lastErrno();
-    // The directory is no mount point yet.
+    // EINVAL means that the directory is not a mount point yet, so bind-mount it onto itself first.
     if (errno !== EINVAL) throw this.#error(`share directory "${path}"`, errno);
     this.bind(path, path);
     if (share() !== 0) throw this.#error(`share directory "${path}"`);
   }
 
-  /** Mounts an overlay; `options` are those of mount(8). */
+  /** Mounts an overlay file system. `options` has the format of mount(8). */
   mountOverlay(target: string, options: string): void {
     const type = cString("overlay");
     if (libc.mount(type, cString(target), type, 0n, cString(options)) === 0) return;
@@ -283,8 +300,8 @@ export class MountCalls {
   }
 
   /**
-   * Mounts a ramfs with character devices that every user who reaches them can open. Each is named like the last part of its `path`,
-   * and has a minor number below 256.
+   * Mounts a ramfs and creates character devices in it, which any user with access to the directory can open.
+   * Each device is named after the last component of its `path`, and must have a minor number below 256.
    */
   mountDevices(target: string, devices: readonly { path: string; major: number; minor: number }[]): void {
     const { mount, syscallWithBuffer } = libc;

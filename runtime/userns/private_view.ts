@@ -8,8 +8,9 @@ export interface IdMaps {
 }
 
 /**
- * Mounts a folder at a new path that only root can reach or redirect, until the disposal. With `idMaps`, its owners, ACLs and capabilities
- * have the ids there that such a namespace sees. Throws `failed`, also if the file system cannot translate them.
+ * Mounts a directory at a new path that only root can access or redirect, until the result is disposed. With
+ * `idMaps`, the owners, ACLs and capabilities at the new path show the ids that a user namespace with those
+ * maps would see. Throws `failed`, also if the file system does not support ID-mapped mounts.
  */
 export async function privateView(
   source: Pick<ForeignFile, "path">,

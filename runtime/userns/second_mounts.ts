@@ -11,26 +11,33 @@ export interface SecondMount {
   isReadOnly: boolean;
   /** Whether to include the mounts below the directory. */
   isRecursive?: boolean;
-  /** `rprivate` by default. */
+  /** Mount propagation; `rprivate` by default. */
   propagation?: Propagation;
-  /** Whether the mount is of use also if its file system cannot translate owners. Its files then belong to `nobody`. */
+  /**
+   * Whether to mount the directory even if its file system cannot translate owners. The files then appear to
+   * belong to `nobody`.
+   */
   isMappingOptional?: boolean;
 }
 
-/** How mounts and unmounts below a mount reach its copy; see mount_namespaces(7). */
+/**
+ * Mount propagation: whether mounts and unmounts below a mount also appear in its bind mounts. See
+ * mount_namespaces(7).
+ */
 export type Propagation = "rprivate" | "rslave" | "rshared";
 
-/** Returns the propagation among the options of a mount. */
+/** Returns the propagation type that a mount's options specify, or `rprivate`. */
 export function propagationOf(options: readonly string[] = []): Propagation {
   return options.find((each) => each === "rslave" || each === "rshared") ?? "rprivate";
 }
 
 /**
- * Plans ID-mapped bind mounts of a snapshot's layers, with mount points in `dir`. Returns these bind mounts, and a copy of the
- * snapshot's mount that uses them instead of the original directories.
+ * Plans ID-mapped bind mounts of a snapshot's layers, with mount points in `dir`. Returns these bind mounts,
+ * and a copy of the snapshot's mount that uses them instead of the original directories.
  *
- * All layers of the image are covered by one bind mount of their common parent directory, which may also contain layers of other
- * containers. This bind mount is read-only, so that a recursive removal of `dir` cannot delete any layers.
+ * All layers of the image share one bind mount of their common parent directory, which may also contain
+ * layers of other containers. This bind mount is read-only, so that a recursive removal of `dir` cannot
+ * delete any layers.
  */
 export function planLayerMounts<M extends SnapshotMount>(
   mount: M,
@@ -60,10 +67,10 @@ export function planLayerMounts<M extends SnapshotMount>(
 }
 
 /**
- * Plans ID-mapped bind mounts of the directories that a container mounts, such as volumes, with mount points in `dir`. Returns
- * these bind mounts, and a copy of the container's mounts that uses them as sources.
+ * Plans ID-mapped bind mounts of the directories that a container mounts, such as volumes, with mount points
+ * in `dir`. Returns these bind mounts, and a copy of the container's mounts that uses them as sources.
  *
- * They are recognized by the mount option `rbind`, and can be single files too.
+ * The affected mounts are recognized by the option `rbind`, and can also be single files.
  */
 export function planDirectoryMounts<M extends { source: string; options?: readonly string[] }>(
   mounts: readonly M[],

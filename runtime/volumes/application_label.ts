@@ -1,4 +1,7 @@
-/** Label with the application of a container, whose allowed folders it may mount. */
+/**
+ * Label with the name of a container's application. The container may mount the host paths that are allowed
+ * for that application.
+ */
 export const APPLICATION_LABEL = "hypercore.application";
 
 /** Returns the application of a container; undefined if it has none. */

@@ -12,33 +12,52 @@ const [INFO_TYPE_FID, INFO_TYPE_DFID_NAME] = [1, 2];
 const [AT_FDCWD, O_PATH, O_CLOEXEC, PATH_MAX] = [-100, 0o10000000, 0o2000000, 4_096];
 const [ENOENT, EAGAIN, ESTALE] = [2, 11, 116];
 
-/** File systems that change only through this kernel, and whose file handles last. */
+/**
+ * File system types on which fanotify reports all changes: only the local kernel modifies them, and their
+ * file handles are stable.
+ */
 const WATCHABLE = ["ext4", "xfs"];
-/** Maximum number of changed names and files that a watch keeps, of the whole file system. */
+/**
+ * Maximum number of changed names and files that a watch records. The count includes changes anywhere on the
+ * file system.
+ */
 export const MAX_WATCHED_CHANGES = 200_000;
-/** Interval at which events are read, milliseconds. */
+/** Interval at which fanotify events are read, in milliseconds. */
 const READ_MS = 50;
-/** Size and maximum number of the reads in one turn, which is enough for the kernel's whole queue. */
+/**
+ * Size of each read of fanotify events, and maximum number of reads per interval. Together they suffice for
+ * the kernel's whole queue.
+ */
 const [READ_BYTES, MAX_READS] = [64 << 10, 128];
-/** Tolerated step of the clock, and resolution of file times; milliseconds. */
+/**
+ * The largest clock adjustment that is tolerated, and also the assumed resolution of file times, in
+ * milliseconds.
+ */
 const TIME_STEP_MS = 1_000;
 
-/** What has changed in a directory. Paths are Latin-1 strings, as file names can have any bytes. They begin with a slash; the root is empty. */
+/**
+ * The changes in a watched directory. Paths are Latin-1 strings, because file names can contain any bytes.
+ * Each path begins with a slash, except for the watched directory itself, whose path is empty.
+ */
 export interface Changes {
-  /** Names that were created, deleted or renamed, and whether they exist now. Nothing is known about what is below them. */
+  /**
+   * Paths that were created, deleted or renamed, each with whether it exists now. Anything below such a path
+   * may have changed.
+   */
   replaced: Map<string, boolean>;
-  /** Files whose content or attributes have changed. Each has a single name. */
+  /** Files whose content or attributes have changed. None of these files has further hard links. */
   files: Set<string>;
   /** Directories whose attributes were set. */
   directories: Set<string>;
 }
 
-/** The events do not tell all changes. */
+/** Thrown if the fanotify events are not enough to determine all changes. */
 class UnknownChanges extends Error {}
 
 /**
- * Finds the changes in a directory without visiting its files; see fanotify(7). Unlike inotify, that needs no watch for each directory, and
- * also reports a write through a hard link that is elsewhere or gone. It follows no link in the directory, and keeps no file in use.
+ * Finds the changes in a directory without visiting its files, with fanotify(7). Unlike inotify, fanotify
+ * needs no watch per directory, and also reports a write through a hard link that is outside the directory or
+ * was deleted. The watch follows no symbolic link in the directory, and keeps no file open.
  */
 export class ChangeWatch implements Disposable {
   readonly #path: string;
@@ -46,13 +65,19 @@ export class ChangeWatch implements Disposable {
   readonly #buffer = Buffer.alloc(READ_BYTES);
   readonly #start = { wallMs: Date.now(), steadyMs: performance.now() };
   readonly #timer = setInterval(() => this.#read(), READ_MS);
-  /** Masks of the events by a file's handle, and by a directory's handle followed by a name. */
+  /**
+   * Accumulated event masks. `#files` is keyed by a file's handle, and `#names` by a directory's handle
+   * followed by an entry's name.
+   */
   readonly #files = new Map<string, number>();
   readonly #names = new Map<string, number>();
-  /** Negative once events are missing. */
+  /** The fanotify descriptor. Negative once the watch has stopped or lost events. */
   #fd: number;
 
-  /** Begins to watch. Sync the file system afterwards, so that the next write to a mapped page changes its file's times. */
+  /**
+   * Starts watching. The caller must sync the file system afterwards, so that the next write to a
+   * memory-mapped page updates the file's times.
+   */
   constructor(path: string, { maxChanges = MAX_WATCHED_CHANGES } = {}) {
     const { fanotify_init, fanotify_mark } = libc;
     this.#path = path;
@@ -63,8 +88,9 @@ export class ChangeWatch implements Disposable {
   }
 
   /**
-   * Ends the watch, and returns the changes since its start; undefined if they are not all known. The writers must have ended, because a
-   * mapped file is reported only when it is closed. File systems that are mounted in the directory are not covered.
+   * Stops the watch, and returns the changes since it started, or undefined if some may be unknown. All
+   * writers must have exited, because a write to a memory-mapped file is reported only when the file is
+   * closed. File systems that are mounted inside the directory are not watched.
    */
   async end(): Promise<Changes | undefined> {
     const isComplete = this.#read();
@@ -92,7 +118,7 @@ export class ChangeWatch implements Disposable {
     this.#fd = -1;
   }
 
-  /** Reads the events that wait. Returns whether all events so far are known. */
+  /** Reads the pending fanotify events. Returns false if any event has been lost so far. */
   #read(): boolean {
     const buffer = this.#buffer;
     for (let turn = 0; turn < MAX_READS && this.#fd >= 0; turn++) {
@@ -106,7 +132,7 @@ export class ChangeWatch implements Disposable {
     return false;
   }
 
-  /** Stores a `fanotify_event_metadata` with its `fanotify_event_info_fid` records. */
+  /** Records one event: a `fanotify_event_metadata` with its `fanotify_event_info_fid` records. */
   #note(event: Buffer): void {
     const mask = event.readUInt32LE(8);
     const add = (masks: Map<string, number>, key: string) => masks.set(key, mask | (masks.get(key) ?? 0));
@@ -121,7 +147,7 @@ export class ChangeWatch implements Disposable {
     }
   }
 
-  /** Finds the present paths of the events. Throws {@linkcode UnknownChanges}. */
+  /** Resolves the file handles of the events to current paths. Throws {@linkcode UnknownChanges}. */
   async #resolve(rootFd: number): Promise<Changes> {
     const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
     const root = this.#pathOf(rootFd);
@@ -135,7 +161,8 @@ export class ChangeWatch implements Disposable {
       const parent = this.#pathOf(directory.fd);
       const path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
       using file = await this.#open("openat", [directory.fd, name, O_PATH | constants.O_NOFOLLOW]);
-      // A directory anywhere on the disk may have become a mount point that fails or stalls, as that of a covered folder does.
+      // Do not stat directories. Any directory on the disk may have become a mount point that fails or hangs,
+      // as a managed directory can.
       if (file !== undefined && !(mask & FAN_ONDIR)) pathsByInode.set((await statOf(file)).ino, path);
       if (!isInside(parent)) continue;
       if (path.endsWith("/.")) changes.directories.add(parent.slice(root.length));
@@ -145,20 +172,27 @@ export class ChangeWatch implements Disposable {
       using file = await this.#open("open_by_handle_at", [rootFd, Buffer.from(key, "latin1"), O_PATH]);
       if (file === undefined) continue;
       const { ino, nlink, ctime, isCharDevice, rdev } = await statOf(file);
-      // A database opens all its files for writing.
+      // Ignore files that were only closed and are unchanged, because a database opens all its files for
+      // writing.
       const isOnlyClosed = !(mask & MODIFIED) && ctime!.getTime() < this.#start.wallMs - 2 * TIME_STEP_MS;
-      // An overlayfs on this disk, such as Docker's, links one of these for each file that a container deletes.
+      // Ignore whiteouts. An overlayfs on this disk, such as Docker's, creates a hard link to one for each
+      // file that a container deletes.
       const isWhiteout = isCharDevice && rdev === 0;
       if (nlink === 0 || isOnlyClosed || isWhiteout) continue;
       const path = pathsByInode.get(ino) ?? this.#pathOf(file.fd);
-      // The kernel knows a file's name only while that is in its cache.
+      // Give up if the file has several names, or if its name is unknown. The kernel knows the name only
+      // while it is cached.
       if (nlink !== 1 || path === "/" || path.endsWith(" (deleted)")) throw new UnknownChanges();
       if (isInside(path)) changes.files.add(path.slice(root.length));
     }
     return changes;
   }
 
-  /** Opens a file; undefined if it is gone. Another thread waits for the disk, but only this one can read the reason of a failure. */
+  /**
+   * Opens a file, or returns undefined if it no longer exists. The call runs on another thread so that it
+   * does not block on the disk. A failed call is repeated on this thread, which is the only way to read
+   * errno.
+   */
   async #open(
     call: "openat" | "open_by_handle_at",
     [at, subject, flags]: [number, Uint8Array, number],
@@ -181,7 +215,7 @@ export class ChangeWatch implements Disposable {
   }
 }
 
-/** Returns the size of the `file_handle` with which a buffer begins. */
+/** Returns the size in bytes of the `file_handle` at the start of a buffer. */
 function handleBytes(buffer: Buffer): number {
   return 8 + buffer.readUInt32LE(0);
 }

@@ -15,7 +15,7 @@ import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
 
-/** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
+/** Flags of all mounts that a workload requests. They disable device files and setuid bits. */
 const FLAGS = ["nosuid", "nodev"];
 
 export interface MountRequest {
@@ -27,7 +27,7 @@ export interface MountRequest {
   mountDeclared?: CreateOptions["mountDeclared"];
   /** Mounts of the container's snapshot. */
   snapshot: readonly SnapshotMount[];
-  /** Paths of the node with the files of the mounted images, by digest. */
+  /** Host paths of the content of the mounted images, by image digest. */
   imagePaths?: ReadonlyMap<string, string>;
   signal?: AbortSignal;
 }
@@ -43,7 +43,10 @@ export interface PreparedMounts {
   undo(): Promise<void>;
 }
 
-/** Creates missing folders without following links; see `FolderMounts`. */
+/**
+ * Creates missing directories without following symbolic links. Implemented by the class that mounts host
+ * paths.
+ */
 interface FolderMaker {
   create(source: string, application: string | undefined): void;
   openPart(root: string, subpath: string): ForeignFile;
@@ -54,7 +57,10 @@ export class ContainerMounts {
   readonly #volumes: VolumeStore;
   readonly #layerFiles: LayerAccess;
   readonly #folders: FolderMaker;
-  /** Serializes the filling per volume, because services of an application that share a new volume can start together. */
+  /**
+   * Serializes the seeding of each volume, because services that share a new volume can start at the same
+   * time.
+   */
   readonly #filling = new KeyedLock();
 
   constructor(
@@ -67,8 +73,8 @@ export class ContainerMounts {
   }
 
   /**
-   * Returns the mounts of a new container for its OCI spec. An empty volume is filled with the
-   * image's files at the mount path. Throws `not-found` for a volume that does not exist.
+   * Returns the mounts of a new container for its OCI spec. An empty volume is seeded with the image's files
+   * at the mount path. Throws `not-found` for a volume that does not exist.
    */
   async prepare(request: MountRequest): Promise<PreparedMounts> {
     const { mounts, implicit } = await allMounts(request);
@@ -90,7 +96,7 @@ export class ContainerMounts {
     return { mounts: prepared, anonymous: implicit.map(({ target }) => target), undo };
   }
 
-  /** Returns the directories of the writable volumes among these mounts, each once. */
+  /** Returns the data directories of the writable volumes among these mounts, without duplicates. */
   writableVolumes(mounts: readonly SpecMount[]): string[] {
     const writable = mounts.filter((mount) => isDirectoryMount(mount) && !mount.options.includes("ro"));
     return [
@@ -98,7 +104,10 @@ export class ContainerMounts {
     ];
   }
 
-  /** Throws `unavailable` if one of these results of {@linkcode writableVolumes} is of a mirrored volume that is not mounted. */
+  /**
+   * Throws `unavailable` if one of the data directories belongs to a mirrored volume that is not mounted.
+   * `dataPaths` are results of {@linkcode writableVolumes}.
+   */
   async requireMounted(dataPaths: readonly string[]): Promise<void> {
     for (const path of dataPaths) {
       const dir = posix.dirname(path);
@@ -126,8 +135,8 @@ export class ContainerMounts {
   }
 
   /**
-   * Returns the path of a volume's data. If the volume is missing, creates it, or throws `not-found` if `created` is false. Fills an
-   * empty volume with the image's files.
+   * Returns the path of a volume's data. If the volume is missing, creates it, or throws `not-found` if
+   * `created` is false. Seeds an empty volume with the image's files.
    */
   async #volume(
     mount: VolumeMount,
@@ -154,14 +163,18 @@ export class ContainerMounts {
     }
     await this.#fill(mount, { ...request, isNew });
     const workload = container.name ?? container.hostname;
-    // The write waits for the disk, which would prolong the gap between a replica and its successor.
+    // Skip the write if the metadata is up to date. The write waits for the disk, which would lengthen the
+    // downtime while a replica is replaced.
     const isRecorded = volume.workload === workload && (volume.target === target || Boolean(mount.subpath)) &&
       !volume.isProvisional;
     if (!isRecorded) await this.#volumes.put({ ...volume, workload, target });
     return path;
   }
 
-  /** Gives the mounted part of a volume its first content. `isNew` is whether the volume has no data directory yet. */
+  /**
+   * Seeds the mounted part of a volume with its initial content. `isNew` is true if the volume has no data
+   * directory yet.
+   */
   async #fill(
     { name, target, subpath = "", isNoCopy }: VolumeMount,
     { container, snapshot, signal, isNew }: MountRequest & { isNew: boolean },
@@ -183,7 +196,7 @@ export class ContainerMounts {
   }
 }
 
-/** Returns all mounts of a container, ordered by target. `implicit` are those of its anonymous volumes. */
+/** Returns all mounts of a container, ordered by target. `implicit` lists the mounts of anonymous volumes. */
 async function allMounts(
   request: MountRequest,
 ): Promise<{ mounts: ContainerMount[]; implicit: ContainerMount[] }> {
@@ -191,7 +204,8 @@ async function allMounts(
   const given = container.mounts ?? [];
   const targets = declared.map((path) => posix.normalize(`/${path}`).replace(/(.)\/$/, "$1"))
     .filter((target, at, all) =>
-      // Images with systemd declare /sys/fs/cgroup, where an empty volume would only hide the kernel's files.
+      // Skip kernel directories. Images with systemd declare /sys/fs/cgroup as a volume, and an empty volume
+      // would only hide the kernel's files.
       kernelDirectory(target) === undefined && all.indexOf(target) === at &&
       !given.some((each) => each.target === target)
     );
@@ -232,7 +246,8 @@ async function resolveMount(
       ]);
     }
     case "bind": {
-      // The container's cgroup decides which of the node's devices it can open.
+      // A bind mount of the host's /dev does not get `nodev`. The container's cgroup decides which devices it
+      // can open.
       const flags = kernelDirectory(mount.source) === "/dev" ? ["nosuid"] : FLAGS;
       return specMount("bind", mount.source, ["rbind", mount.propagation ?? "rprivate", ...flags]);
     }
@@ -260,7 +275,10 @@ export function isDirectoryMount({ options }: Partial<SpecMount>): boolean {
   return options?.includes("rbind") ?? false;
 }
 
-/** Returns the files of a container that are held in memory: all but those that are the first content of a file in a volume. */
+/**
+ * Returns the files of a container that are held in memory. This excludes the files that only seed a file in
+ * a volume.
+ */
 export function filesInMemory(
   { files = [], mounts = [] }: Pick<ContainerSpec, "files" | "mounts">,
 ): RamFile[] {

@@ -37,7 +37,8 @@ export class FileHelper implements AsyncDisposable {
     this.#input = this.#child.stdin.getWriter();
     this.#message = readTail(this.#child.stderr);
     signal.addEventListener("abort", this.#kill, { once: true });
-    // Closes stdin once the process has exited. Otherwise, the relay that rsync started would wait for more input and never exit.
+    // Close stdin once the process has exited. Otherwise, the relay process that rsync started would wait for
+    // more input and never exit.
     void this.#child.status.then(() => this.#close());
   }
 
@@ -59,7 +60,10 @@ export class FileHelper implements AsyncDisposable {
     }
   }
 
-  /** Waits for the exit code of the process. Throws a RuntimeError with the reason unless it is 0 or one of `accepted`. */
+  /**
+   * Waits for the process to exit, and returns its exit code. Throws a RuntimeError with the reason unless
+   * the code is 0 or one of `accepted`.
+   */
   async end({ accepted = [] }: { accepted?: readonly number[] } = {}): Promise<number> {
     const [{ code }, message] = await Promise.all([this.#child.status, this.#message]);
     this.#signal.throwIfAborted();
@@ -68,7 +72,7 @@ export class FileHelper implements AsyncDisposable {
       throw new RuntimeError("exhausted", "the disk is full", { cause: this.#failure });
     }
     if (this.#failure instanceof RuntimeError) throw this.#failure;
-    // The first line states the cause; the others are consequential errors.
+    // The first line of the error output states the cause. Further lines are follow-up errors.
     const [reason] = message.trim().split("\n");
     throw new RuntimeError("failed", reason.replace(/^\S*tar: /, "") || "it was interrupted", {
       cause: this.#failure,
@@ -79,7 +83,7 @@ export class FileHelper implements AsyncDisposable {
     this.#signal.removeEventListener("abort", this.#kill);
     this.#kill();
     await Promise.all([this.#child.status, this.#message]);
-    await this.#child.stdout.cancel().catch(() => {}); // it is being read
+    await this.#child.stdout.cancel().catch(() => {}); // fails if stdout is being read
   }
 
   readonly #kill = () => {
@@ -87,7 +91,7 @@ export class FileHelper implements AsyncDisposable {
     killChild(this.#child);
   };
 
-  /** Writes to the standard input of the process. Returns false if the process has ended. */
+  /** Writes to the standard input of the process. Returns false if the process has exited. */
   async #write(part: Uint8Array): Promise<boolean> {
     try {
       await this.#input.write(part);
@@ -98,7 +102,7 @@ export class FileHelper implements AsyncDisposable {
   }
 
   #close(): void {
-    if (this.#isOpen) this.#input.close().catch(() => {}); // the process has ended
+    if (this.#isOpen) this.#input.close().catch(() => {}); // the process has exited
     this.#isOpen = false;
   }
 }

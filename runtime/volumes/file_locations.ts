@@ -1,6 +1,7 @@
 /**
- * Compares files by where they are on their file system, so that renames, symbolic links and bind mounts make no difference. The kernel
- * reports a mount's source by its present path, even if the directory was renamed after it was mounted.
+ * Compares files by their location on the file system, so that renames, symbolic links and bind mounts make
+ * no difference. This works because the kernel reports a mount's source by its current path, even if the
+ * directory was renamed after it was mounted.
  */
 
 import { posix } from "node:path";
@@ -8,10 +9,16 @@ import { directories } from "../lib/files.ts";
 import { type HostMount, mountsAt, parseMountTable } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 
-/** A file or directory, by the device of its file system and its path from the root of that file system. */
+/**
+ * The location of a file or directory: the device of its file system, and the path from the root of that file
+ * system.
+ */
 export type FileLocation = Pick<HostMount, "device" | "root">;
 
-/** Returns the locations that a recursive bind mount of a path would show. The path has no symbolic links, and need not exist. */
+/**
+ * Returns the locations that a recursive bind mount of `path` would expose. The path must contain no symbolic
+ * links, and need not exist.
+ */
 export function locationsAt(path: string, table: readonly HostMount[]): FileLocation[] {
   const [outer, ...inner] = mountsAt(path, table);
   if (outer === undefined) return inner;
@@ -19,11 +26,12 @@ export function locationsAt(path: string, table: readonly HostMount[]): FileLoca
 }
 
 /**
- * Returns the locations that a container has mounted for writing at or below these mount points. `pid` is the process of its task.
- * Returns none if the container does not run.
+ * Returns the locations that a container has mounted for writing at or below the mount points `points`. `pid`
+ * is the process of the container's task. Returns none if the container is not running.
  */
 export async function locationsMountedBy(pid: number, points: readonly string[]): Promise<FileLocation[]> {
-  // In gVisor, the mounts belong to a file server, which is a sibling of the task.
+  // Also check the sibling processes. In gVisor, the mounts belong to a file server, which is a sibling of
+  // the task.
   for (const each of new Set([pid, ...await siblingsOf(pid)])) {
     const found = parseMountTable(await readProcess(`${each}/mountinfo`))
       .filter(({ path, options }) => options[0] === "rw" && points.some((point) => isWithin(path, point)));
@@ -39,7 +47,10 @@ export function haveCommonFiles(left: readonly FileLocation[], right: readonly F
   );
 }
 
-/** Returns the children of a process's parent. The parent of a task is the containerd shim of that one container. */
+/**
+ * Returns the pids of all children of a process's parent. The parent of a task is the containerd shim, which
+ * serves only that container.
+ */
 async function siblingsOf(pid: number): Promise<number[]> {
   const parent = /^PPid:\s*(\d+)$/m.exec(await readProcess(`${pid}/status`))?.[1];
   if (parent === undefined) return [];

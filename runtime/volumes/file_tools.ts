@@ -12,10 +12,16 @@ import { OPENED_DIRECTORY } from "./sandbox.ts";
 
 /** Major number of loop devices; see the kernel's Documentation/admin-guide/devices.txt. */
 const LOOP_MAJOR = 7;
-/** Ratio of the length of a volume's files to their disk usage above which the holes matter. */
+/**
+ * A volume counts as sparse if the total length of its files exceeds their disk usage by more than this
+ * factor.
+ */
 const SPARSE_RATIO = 1.1;
 
-/** Returns the disk usage of a volume's data directory, bytes; 0 if it does not exist. Visits each file, except in a disk image. */
+/**
+ * Returns the disk usage of a volume's data directory in bytes, or 0 if it does not exist. Visits each file,
+ * except in a disk image.
+ */
 export async function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
   return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
 }
@@ -29,8 +35,9 @@ export async function hasLargeHoles(
 }
 
 /**
- * Returns what is used of the disk image that is mounted at a volume's data directory, with deleted files that are still open. The file
- * system keeps these numbers, so no file is visited. Returns undefined for any other directory.
+ * Returns the usage of the disk image that is mounted at a volume's data directory, including deleted files
+ * that are still open. The file system tracks these numbers, so no file is visited. Returns undefined if no
+ * disk image is mounted at `path`.
  */
 export async function imageUsage(path: string): Promise<DiskAmount | undefined> {
   const [inner, outer] = await Promise.all(
@@ -41,7 +48,10 @@ export async function imageUsage(path: string): Promise<DiskAmount | undefined> 
   return { bytes: (blocks - bfree) * bsize, inodes: files - ffree };
 }
 
-/** Returns the bytes and inodes that directories take together, by visiting each file. Those that do not exist take none. */
+/**
+ * Returns the total bytes and inodes that the directories use, by visiting each file. A directory that does
+ * not exist counts as empty.
+ */
 export async function treeUsage(paths: readonly string[], signal?: AbortSignal): Promise<DiskAmount> {
   if (paths.length === 0) return sumOf();
   const [bytes, inodes] = await allDone([
@@ -55,7 +65,8 @@ async function du(
   paths: readonly string[],
   options: { unit: string; signal?: AbortSignal },
 ): Promise<number> {
-  // `du` reports each file that disappears in the meantime, which can be more than `runCommand` accepts, but still prints the sum.
+  // Discard stderr. `du` reports each file that disappears during the scan, which can exceed the output limit
+  // of `runCommand`, and still prints the sum.
   const script = 'exec du --summarize --total --one-file-system "$@" 2>/dev/null';
   const args = ["-c", script, "sh", options.unit, "--", ...paths];
   const { code, stdout } = await runCommand({
@@ -75,7 +86,7 @@ export async function* packFiles(
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
   const isPath = typeof source === "string";
-  // Only root's programs run in the sandbox.
+  // The sandbox, and with it `OPENED_DIRECTORY`, is used only when running as root.
   const path = isPath ? source : Deno.uid() === 0 ? OPENED_DIRECTORY : source.path;
   const access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
   const args = ["--create", ...COMPLETE, "--directory", path, "."];
@@ -84,7 +95,10 @@ export async function* packFiles(
   await process.end();
 }
 
-/** Extracts a tar archive, or several in a row, to a directory, with further `options` of tar. Throws if the archive is damaged or incomplete. */
+/**
+ * Extracts one or more concatenated tar archives to a directory. `options` are additional options for tar.
+ * Throws if an archive is damaged or incomplete.
+ */
 export async function unpackFiles(
   path: string,
   data: AsyncIterable<Uint8Array>,

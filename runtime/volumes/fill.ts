@@ -1,4 +1,4 @@
-/** The first content of volumes: the files of an image, or a file of the project. */
+/** Seeds volumes with their initial content: the files of an image, or a file of the project. */
 
 import { posix } from "node:path";
 import { createReadStream } from "node:fs";
@@ -22,7 +22,10 @@ import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
 
-/** Number of bytes by which a file in a volume is compared with deployed ones, which are all smaller. */
+/**
+ * Number of bytes that are read from a file in a volume to compare it with deployed files. All deployed files
+ * are smaller.
+ */
 const COMPARED_BYTES = 1 << 20;
 
 /**
@@ -72,9 +75,9 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
 }
 
 /**
- * If a directory in a volume is empty, gives it the files, owner and mode of the image's directory, as Docker does. It is not
- * replaced, because other containers may have it mounted. The files wait in `draft`, outside the volume, from where the next call
- * continues after a crash.
+ * Seeds an empty directory in a volume with the files, owner and mode of the image's directory, as Docker
+ * does. The directory is not replaced, because other containers may have it mounted. The files are staged in
+ * `draft`, outside the volume, so that the next call can continue after a crash.
  */
 export async function fillIfEmpty(
   directory: ForeignFile,
@@ -88,7 +91,8 @@ export async function fillIfEmpty(
     await fillVolume(draft, options);
   }
   const { uid, gid, mode } = await Deno.stat(draft);
-  // With `/.` they fail for a file, which must not get the setgid bit of a folder.
+  // The suffix `/.` makes these calls fail if the path is a file, which must not get a directory's setgid
+  // bit.
   await Deno.chown(`${path}/.`, uid, gid);
   await Deno.chmod(`${path}/.`, mode! & 0o7777);
   const forEntries = (...command: string[]) => ({
@@ -99,7 +103,8 @@ export async function fillIfEmpty(
     await copy(forEntries("mv", "--no-clobber", "-t", path), options);
     await syncDirectory(path);
   } else {
-    // Not mv, with which uutils loses modes and times. cp copies by paths, in which a running container could replace a directory by a link.
+    // Use cp, because the mv of uutils loses modes and times across mounts. Run it in the sandbox, because cp
+    // works with paths, and a running container could replace a directory with a symbolic link.
     const command = forEntries("cp", "--archive", "--update", "-t", OPENED_DIRECTORY);
     await copy(sandboxed(command, { readable: [draft], opened: directory }), options);
     await syncFileSystem(path, options.signal);
@@ -108,8 +113,8 @@ export async function fillIfEmpty(
 }
 
 /**
- * Writes a file of the project to a volume, unless a container has written the one that is there. The file is prepared at `draft`,
- * outside the volume.
+ * Writes a file of the project to a volume, unless a container has modified the existing file. The new file
+ * is staged at `draft`, outside the volume.
  */
 export async function seedFile(
   volume: ForeignFile,
@@ -130,7 +135,7 @@ export async function seedFile(
   if (wasWritten) {
     if (!isEqual && isEdited(file, mark)) return;
   } else if (isEqual) {
-    // In place, because another container may have it mounted.
+    // Change the owner and mode in place, because another container may have the file mounted.
     await setAccess(present!.path);
   } else {
     await Deno.writeFile(draft, file.data, { mode: 0o600 });
@@ -141,7 +146,10 @@ export async function seedFile(
   await volume.moveIn(draft, markName(name));
 }
 
-/** Returns the digests, deployed and present, of the file that {@linkcode seedFile} has put at `path` in the directory `root`. */
+/**
+ * Inspects the file that {@linkcode seedFile} has written at `path` in the directory `root`. Returns whether
+ * a container has modified the file, and the digests of the deployed and the current content.
+ */
 export async function inspectSeededFile(
   root: string,
   path: string,
@@ -162,7 +170,10 @@ async function readMark(folder: ForeignFile, name: string): Promise<string> {
   return link.readLink();
 }
 
-/** Returns what {@linkcode isWritten} needs. Opens nothing but a regular file. */
+/**
+ * Returns the digest of a file's content, for {@linkcode isWritten}. The digest is empty for anything but a
+ * regular file, which is never opened.
+ */
 async function describe({ path }: ForeignFile): Promise<{ content: string }> {
   const { isFile } = await Deno.stat(path);
   if (!isFile) return { content: "" };

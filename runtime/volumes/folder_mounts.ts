@@ -30,7 +30,10 @@ import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { applicationByLabels } from "./application_label.ts";
 
-/** Options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless they are repeated. */
+/**
+ * Mount options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless the spec repeats
+ * them.
+ */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
 
 export interface FolderMountsOptions {
@@ -41,9 +44,10 @@ export interface FolderMountsOptions {
 }
 
 /**
- * Mounts the paths of the node and the parts of volumes that containers request, at each start of a task. A runtime would open them by
- * their paths, which other containers can redirect. So each is opened once here, without following links, and that descriptor is mounted
- * at a path that only root can change. See docs/explanations/files.md.
+ * Mounts the host paths and volume subpaths that containers request, at each start of a task. A runtime would
+ * open these sources by path, and other containers can redirect a path with symbolic links. So each source is
+ * opened once here, without following links, and the descriptor is mounted at a path that only root can
+ * change. See docs/explanations/files.md.
  */
 export class FolderMounts {
   readonly #options: FolderMountsOptions;
@@ -52,12 +56,15 @@ export class FolderMounts {
     this.#options = options;
   }
 
-  /** Returns the mounts of a spec that are paths of the node, and not in volumes. */
+  /** Returns the mounts of a spec whose sources are host paths outside of volumes. */
   of(spec: Record<string, unknown>): SpecMount[] {
     return mountsOf(spec).filter((mount) => isDirectoryMount(mount) && this.#partOf(mount) === undefined);
   }
 
-  /** Splits a mount's source into a directory that no container can change, and a path beneath it, in which no link may be followed. */
+  /**
+   * Splits a mount's source into a base directory that no container can change, and a subpath in which no
+   * symbolic link may be followed.
+   */
   split(mount: SpecMount): { base: string; subpath: string } {
     const { dataPath = "/", subpath = mount.source.slice(1) } = this.#partOf(mount) ?? {};
     return { base: dataPath, subpath };
@@ -68,7 +75,10 @@ export class FolderMounts {
     return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");
   }
 
-  /** Predicts whether {@linkcode mount} will give a container the setuid filter, because its ids are chosen before. */
+  /**
+   * Predicts whether {@linkcode mount} will give a container the setuid filter. The answer is needed earlier,
+   * to choose the container's range of host ids.
+   */
   needsFilter({ mounts = [], labels }: Pick<ContainerSpec, "mounts" | "labels">): boolean {
     const { allowlist } = this.#options;
     return FILTER_LABEL in labels || mounts.some((mount) => {
@@ -79,18 +89,24 @@ export class FolderMounts {
     });
   }
 
-  /** Throws `precondition` if a path of the node in a spec is missing, is behind a symbolic link, or is no longer allowed for its application. */
+  /**
+   * Throws `precondition` if a host path in a spec is missing, is behind a symbolic link, or is no longer
+   * allowed for the application.
+   */
   async check(spec: Record<string, unknown>, application: string | undefined): Promise<void> {
     await resolveSources(this.of(spec).map(sourceOf), this.#options.allowlist.paths(application));
   }
 
-  /** Creates a folder of the node with its parents, unless something is at its path. Throws `precondition`. */
+  /** Creates a host directory and its parents, unless the path already exists. Throws `precondition`. */
   create(source: string, application: string | undefined): void {
     this.#requireFolder({ path: source, access: "rw" }, application);
     this.openPart("/", source.slice(1))[Symbol.dispose]();
   }
 
-  /** Opens a path beneath `root` without following links, and creates missing folders. Throws `precondition`. */
+  /**
+   * Opens a path beneath `root` without following symbolic links, and creates missing directories. Throws
+   * `precondition`.
+   */
   openPart(root: string, subpath: string): ForeignFile {
     return opening(root === "/" ? `/${subpath}` : subpath, () => {
       using opened = openRoot(root);
@@ -99,14 +115,19 @@ export class FolderMounts {
   }
 
   /**
-   * Mounts the paths of a spec in `dir`, and returns a spec with these mounts as sources. If the container could leave setuid
-   * files that work on the node, its seccomp filter forbids them. `hasHostKernel` is false if such a filter would not reach the
-   * process that writes the files. Throws `precondition`. The caller unmounts everything in `dir`, also after a failure.
+   * Mounts a spec's host paths and volume subpaths below `dir`, and returns a spec that uses these mounts as
+   * sources. If the container could create setuid files that work on the host, the returned seccomp filter
+   * forbids them. `hasHostKernel` is false if that filter would not apply to the process that writes the
+   * files, as in a virtual machine. Throws `precondition`. The caller must unmount everything in `dir`, even
+   * after a failure.
    */
   mount(
     spec: Record<string, unknown>,
     { dir, hasHostKernel, hasHostUsers, application, isFiltered }: {
-      /** Whether the containers with its ids have that filter; absent if only its mounts decide. */
+      /**
+       * Whether the containers that share this container's host ids have the setuid filter. If absent, only
+       * the container's mounts decide.
+       */
       isFiltered?: boolean;
       application?: string;
       dir: string;
@@ -117,7 +138,7 @@ export class FolderMounts {
     if (!isFiltered && !this.isNeeded(spec)) return spec;
     const { linux, process } = spec as unknown as RuntimeSpec;
     const canRemount = process.capabilities.bounding.includes("CAP_SYS_ADMIN");
-    // Such a container is root on the node, whatever it mounts.
+    // A container with CAP_SYS_ADMIN and no user namespace is root on the host, regardless of what it mounts.
     const isPrivileged = canRemount && hasHostKernel && hasHostUsers;
     const setuidMounts: SpecMount[] = [];
     const mounts = mountsOf(spec).map((mount, index) => {
@@ -163,7 +184,10 @@ export class FolderMounts {
     };
   }
 
-  /** Mounts one path of the node. `hasSetuid` is whether setuid bits or device files in it can have an effect on the node. */
+  /**
+   * Mounts one host path. In the result, `hasSetuid` says whether setuid bits or device files in that path
+   * can take effect on the host.
+   */
   #mountPath(mount: SpecMount, { target, application }: { target: string; application?: string }) {
     const path = posix.resolve("/", mount.source);
     const folder = this.#requireFolder(
@@ -175,7 +199,8 @@ export class FolderMounts {
     using outer = openWithoutLinks(folder);
     using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
-    // A mount below the allowed folder is not enough: after its parent was renamed, it is missing at the next boot.
+    // Also check the mount of the allowed directory itself. A `nosuid` submount is not enough: if a container
+    // renames its parent, the submount is missing after the next boot.
     const outerId = mountId(outer.fd);
     return {
       copy,
@@ -183,14 +208,18 @@ export class FolderMounts {
     };
   }
 
-  /** Mounts a path that is in a covered folder, or around some. Their mounts are unbindable, so the files come from their volumes. */
+  /**
+   * Mounts a host path that is inside a managed directory, or contains managed directories. The mounts of
+   * managed directories are unbindable, so the files are mounted from the underlying volumes.
+   */
   #mountWithCovers(
     given: SpecMount,
     { covers, target }: { covers: readonly MountedCover[]; target: string },
   ): SpecMount {
     const { calls } = this.#options;
     const path = posix.resolve("/", given.source);
-    // The changes below must not reach the node.
+    // Replace `rshared` with `rslave`, so that the following mounts and unmounts do not propagate to the
+    // host.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
     const outer = covers.find((cover) => isWithin(path, cover.path));
     using opened = outer ? this.#openLive(outer, path) : openWithoutLinks(path);
@@ -198,7 +227,8 @@ export class FolderMounts {
     using root = openRoot(target);
     for (const [index, cover] of outer ? [] : covers.entries()) {
       const subpath = posix.relative(path, cover.path);
-      // The copy has the failing mount, whose owners no user namespace can translate, and perhaps its live mount.
+      // Unmount the managed directory's layers from the bind mount: the failing mount, which cannot be
+      // ID-mapped, and possibly the live mount.
       for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
         using top = root.open(subpath);
         calls.unmount(top.path);
@@ -210,7 +240,9 @@ export class FolderMounts {
     return copy;
   }
 
-  /** Opens the live file at a path in a cover, without following links. */
+  /**
+   * Opens a path inside a managed directory through the underlying volume, without following symbolic links.
+   */
   #openLive(cover: MountedCover, path: string): ForeignFile {
     const volumesDir = Deno.realPathSync(this.#options.volumesDir);
     const { dataPath, subpath } = partBehind(cover, { table: readMountTable(), volumesDir });
@@ -218,7 +250,10 @@ export class FolderMounts {
     return data.open(posix.join(subpath, posix.relative(cover.path, path)));
   }
 
-  /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */
+  /**
+   * Bind-mounts an opened source at `target`. In the result, `tree` lists the new mounts with the options
+   * that they inherited from the host.
+   */
   #copy({ isOfImage: _, ...mount }: SpecMount, { opened, target }: { opened: ForeignFile; target: string }) {
     const { calls } = this.#options;
     const { options } = mount;
@@ -227,7 +262,7 @@ export class FolderMounts {
       isReadOnly: options.includes("ro"),
       propagation: propagationOf(options),
     });
-    // No container can rename anything in between.
+    // Opening `target` by path is safe, because no container can rename any part of that path.
     using mounted = openRoot(target);
     const table = readMountTable();
     const tree = mountTree(table, mountId(mounted.fd));
@@ -253,8 +288,9 @@ export class FolderMounts {
 }
 
 /**
- * Returns a mount with the propagation that it gets. Only a privileged container passes mounts on to the node. A folder that contains
- * `dir` follows the node's unmounts, as in Docker: otherwise it would keep the file systems of other containers busy.
+ * Returns a mount with the propagation that it actually gets. Only a privileged container may propagate
+ * mounts to the host. A source that contains `dir` gets `rslave`, as in Docker, so that it follows the host's
+ * unmounts and does not keep the file systems of other containers busy.
  */
 function withPropagation(
   mount: SpecMount,
@@ -277,7 +313,7 @@ function sourceOf({ source, options }: SpecMount) {
   return { source, isReadOnly: options.includes("ro") };
 }
 
-/** Translates the failure to open a source. */
+/** Runs `open`, and converts a `PathError` into the error for a mount that is refused. */
 function opening<T>(source: string, open: () => T): T {
   try {
     return open();

@@ -1,18 +1,24 @@
-/** The folders that applications have covered on this machine, as other containers that mount their paths meet them. */
+/** Helps containers that bind-mount a path in or above another application's managed directory. */
 
 import { posix } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
 import { type HostMount, type MountedCover } from "./mount_table.ts";
 import { isWithin, volumePart } from "./names.ts";
 
-/** Returns why a container with a mount that needs a cover cannot run. */
+/**
+ * Returns the error for a container that mounts a managed directory whose files are currently not on this
+ * node.
+ */
 export function awayError({ path }: MountedCover): RuntimeError {
   const reason =
     'this managed directory is not available on this node now; "hypercore check" shows where its files are';
   return new RuntimeError("unavailable", `Cannot mount "${path}": ${reason}`);
 }
 
-/** Returns where the live files of a cover are in `volumesDir`. Unlike its live mount, that path can be bound. Throws {@linkcode awayError}. */
+/**
+ * Returns the location of a managed directory's files in `volumesDir`. Unlike the directory's live mount,
+ * this location can be bind-mounted. Throws {@linkcode awayError}.
+ */
 export function partBehind(
   cover: MountedCover,
   { table, volumesDir }: { table: readonly HostMount[]; volumesDir: string },

@@ -1,5 +1,5 @@
 /**
- * The names of volumes to which the user has given none. Each is stored and shown as it is.
+ * Generates the names of volumes that the user has not named. The names are stored and shown unchanged.
  *
  * | volume | name |
  * |---|---|
@@ -9,9 +9,10 @@
  * | the project's `./data/db` | `shop.data.db` |
  * | a node's `/srv/db` | `shop.srv.db--node` |
  *
- * Different mounts get different names, because {@linkcode namePart} is reversible and never yields `.` or `--`. The application
- * always stands whole at the start, so that no choice of services and paths leads to the volume of another. The kind stands at the
- * end, so that a copy such as `NAME-old` is an ordinary volume.
+ * Different mounts get different names, because {@linkcode namePart} is reversible and never yields `.` or
+ * `--`. A name always begins with the full application name, so that no choice of services and paths can
+ * produce the name of another application's volume. The kind of volume is a suffix, so that a copy such as
+ * `NAME-old` is an ordinary volume.
  *
  * @module
  */
@@ -19,13 +20,19 @@ import { createHash } from "node:crypto";
 import { MAX_GENERATED_LENGTH, shortNodeId } from "./names.ts";
 
 const ANONYMOUS = /^[0-9a-f]{12}\..+--anonymous$/;
-/** Captures `APP.SERVICE`, and the number or node of the slot. */
+/** Matches the name of a slot's volume. Captures `APP.SERVICE`, and the slot's number or node id. */
 const OF_SLOT = /^([a-z0-9-]+\.[\w-]+)\.\..+--([a-z0-9]{1,8})$/;
-/** Maximum length of `APP.SERVICE`, characters. It has room for the longest application, and leaves room for a path and a slot. */
+/**
+ * Maximum length of `APP.SERVICE` in a volume's name, in characters. This fits the longest application name,
+ * and leaves space for a path and a slot.
+ */
 const MAX_SERVICE_LENGTH = 78;
-/** Number of hexadecimal digits that stand for the end of a name that is too long. */
+/** Number of hexadecimal digits of the hash that replaces the end of a name that is too long. */
 const DIGEST_LENGTH = 10;
-/** What a name cannot have, a `_` that would read as an escape, and a `-` that would read as the start of a kind or a time. */
+/**
+ * Matches the characters to escape in a part of a volume's name: characters that are not allowed, a `_` that
+ * would look like an escape, and a `-` that would look like the start of a kind suffix or a timestamp.
+ */
 const ESCAPED = /[^\w-]|_(?![A-Za-z0-9])|_(?=[0-9A-F]{2})|-(?=-|\d{8}-\d{6})/gu;
 
 interface OfService {
@@ -33,14 +40,15 @@ interface OfService {
   service: string;
 }
 
-/** Returns the name of the volume that a Compose file mounts at the absolute path `target` without naming one. */
+/** Returns the name of the anonymous volume that a Compose file mounts at the absolute path `target`. */
 export function serviceVolumeName(service: OfService, target: string): string {
   return fitted(`${serviceStem(service)}..${pathParts(target)}`);
 }
 
 /**
- * Returns the id of a replica's slot, its position within the service, such as `shop.db/1`. The `slot` of a global service is the id
- * of its node. A replacement gets the slot of the replica that it replaces, and thus its volumes.
+ * Returns the id of a replica's slot, such as `shop.db/1`. A slot is the replica's position within the
+ * service; for a global service, it is the node's id. A new replica inherits the slot, and thus the volumes,
+ * of the replica that it replaces.
  */
 export function slotId({ slot, ...service }: OfService & { slot: number | string }): string {
   return `${serviceStem(service)}/${typeof slot === "string" ? shortNodeId(slot) : slot}`;
@@ -72,7 +80,10 @@ export function isOfSlot(name: string): boolean {
   return OF_SLOT.test(name);
 }
 
-/** Returns the name of the volume for an absolute path that the image declares, if the workload is no replica. */
+/**
+ * Returns the name of the volume for an absolute path that the image declares, for a workload that is not a
+ * replica of a service.
+ */
 export function anonymousName(workloadId: string, target: string): string {
   return fitted(`${workloadId}.${pathParts(target)}`, "--anonymous");
 }
@@ -82,12 +93,18 @@ export function isAnonymous(name: string): boolean {
   return ANONYMOUS.test(name);
 }
 
-/** Returns the name of the volume for a normalized path relative to the project's folder, which itself is the empty path. */
+/**
+ * Returns the name of the volume for a normalized path relative to the project directory. The empty path
+ * stands for the project directory itself.
+ */
 export function projectVolumeName(application: string, path: string): string {
   return fitted(`${application}.${pathParts(path) || "project--folder"}`);
 }
 
-/** Returns the name of the volume for an absolute path of a node. `count` numbers those of one path, from 1. */
+/**
+ * Returns the name of the volume for an absolute host path. `count` distinguishes several volumes for the
+ * same path, and starts at 1.
+ */
 export function nodeVolumeName(
   application: string,
   { path, count }: { path: string; count: number },
@@ -95,12 +112,18 @@ export function nodeVolumeName(
   return fitted(`${application}.${pathParts(path)}`, `--node${count > 1 ? count : ""}`);
 }
 
-/** Reports whether a name is a {@linkcode nodeVolumeName}, or that of a copy, such as the data that a restore has replaced. */
+/**
+ * Returns whether a name is a {@linkcode nodeVolumeName}, or is derived from one, such as the name of the
+ * data that a restore has replaced.
+ */
 export function isOfCoveredFolder(name: string): boolean {
   return /^[a-z0-9-]+\..+--node\d*($|[.-])/.test(name);
 }
 
-/** Returns the name of a file or service as a part of a volume's name: `__` stands for a dot, and `_XX` for any other byte of UTF-8. */
+/**
+ * Escapes the name of a file or service for use in a volume's name. A dot becomes `__`, and other special
+ * characters become `_XX` for each UTF-8 byte.
+ */
 export function namePart(text: string): string {
   return text.replace(ESCAPED, (character) => {
     if (character === ".") return "__";

@@ -10,7 +10,7 @@ import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 
-/** Size of the smallest file that {@linkcode digHoles} reads, bytes. */
+/** Minimum size of a file that {@linkcode digHoles} examines, in bytes. */
 export const MIN_SPARSE_BYTES = 1 << 20;
 const BLOCK_BYTES = 4_096;
 const READ_BYTES = 4 << 20;
@@ -19,14 +19,17 @@ const ZEROS = Buffer.alloc(BLOCK_BYTES);
 const [O_RDWR, O_NOATIME, O_CLOEXEC] = [0o2, 0o1000000, 0o2000000];
 const [KEEP_SIZE, PUNCH_HOLE, SEEK_DATA] = [0x1, 0x2, 3];
 const [AT_EMPTY_PATH, STATX_MTIME, UTIME_OMIT] = [0x1000, 0x40, (1n << 30n) - 2n];
-/** Length of `struct statx`, and position of the seconds and nanoseconds of `stx_mtime` in it, in words of 64 bits. */
+/**
+ * Length of `struct statx`, and offset of its field `stx_mtime` (seconds, then nanoseconds), in 64-bit words.
+ */
 const [STATX_WORDS, MTIME_WORD] = [32, 14];
 const [NO_PATH, CAPABILITIES] = [cString(""), cString("security.capability")];
 const MAX_CAPABILITIES_BYTES = 64;
 
 /**
- * Turns the blocks of zeros in a directory's large files into holes, and keeps their attributes. No other program may use the
- * directory. A file system without holes is no error. Throws `failed` if a file cannot be read, or does not get its attributes back.
+ * Turns blocks of zeros in a directory's large files into holes, and preserves the files' attributes. No
+ * other program may use the directory meanwhile. A file system that does not support holes is not an error.
+ * Throws `failed` if a file cannot be read, or if its attributes cannot be restored.
  */
 export async function digHoles(path: string, signal = new AbortController().signal): Promise<void> {
   const args = [path, "-type", "f", "-size", `+${MIN_SPARSE_BYTES - 1}c`, "-printf", "%P\\0"];
@@ -54,14 +57,14 @@ async function digFile(
     let restoreAttributes: (() => Promise<void>) | undefined;
     for (let offset = 0; offset < size; offset += READ_BYTES) {
       signal.throwIfAborted();
-      // Skips what is a hole already.
+      // Skip existing holes.
       offset = Number(await libcAsync.lseek(fd, BigInt(offset), SEEK_DATA));
-      if (offset < 0) break; // the rest is a hole
+      if (offset < 0) break; // the rest of the file is a hole
       const length = checked("read", await libcAsync.read(fd, buffer, BigInt(READ_BYTES)));
       if (length !== Math.min(READ_BYTES, size - offset)) throw new Error("a part of it cannot be read");
       for (const [from, to] of zeroRanges(buffer.subarray(0, length))) {
         restoreAttributes ??= await saveAttributes(fd);
-        // If this fails, the zeros stay.
+        // A failure is ignored, because the zeros then simply stay allocated.
         await libcAsync.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, BigInt(offset + from), BigInt(to - from));
       }
     }
@@ -71,7 +74,10 @@ async function digFile(
   }
 }
 
-/** Reads what a new hole changes, the time of a file and its capabilities. Returns the function that sets them again. */
+/**
+ * Saves the attributes that punching a hole changes: a file's modification time and capabilities. Returns a
+ * function that restores them.
+ */
 async function saveAttributes(fd: number): Promise<() => Promise<void>> {
   const status = new BigInt64Array(STATX_WORDS);
   const capabilities = new Uint8Array(MAX_CAPABILITIES_BYTES);
@@ -84,7 +90,7 @@ async function saveAttributes(fd: number): Promise<() => Promise<void>> {
   };
 }
 
-/** Returns the start and end of each series of blocks that contain only zeros, bytes. */
+/** Returns the start and end offsets, in bytes, of each run of blocks that contain only zeros. */
 function zeroRanges(data: Buffer): [number, number][] {
   const ranges: [number, number][] = [];
   for (let at = 0; at < data.length; at += BLOCK_BYTES) {
@@ -98,7 +104,10 @@ function zeroRanges(data: Buffer): [number, number][] {
   return ranges;
 }
 
-/** Yields the names in the output of `find`. They stay bytes, because they need not be UTF-8. */
+/**
+ * Yields the NUL-separated names in the output of `find`. The names are bytes, because they need not be valid
+ * UTF-8.
+ */
 async function* namesIn(output: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   let rest = Buffer.alloc(0);
   for await (const chunk of output) {
@@ -110,7 +119,10 @@ async function* namesIn(output: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
   }
 }
 
-/** Returns the result of a system call, or throws if it has failed. Its error number stays in the thread that made it. */
+/**
+ * Returns the result of a system call, or throws if the call failed. The error has no errno, because only the
+ * thread that made the call can read it.
+ */
 function checked(call: string, result: number | bigint): number {
   if (result < 0) throw new Error(`the system call ${call} has failed`);
   return Number(result);

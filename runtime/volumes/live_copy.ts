@@ -20,18 +20,24 @@ import { type Access, openedPath } from "./sandbox.ts";
 import { type ChangedPlaces, UnsyncedChanges } from "./sync_changes.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
-/** Shell script that prints something if a file at or below those of the paths $1… that exist has several names. */
+/**
+ * Shell script that prints something if any file at or below the paths $1… has several hard links. Skips
+ * paths that do not exist.
+ */
 const FIND_LINKS =
   /* sh */ `for path; do shift; if [ -e "$path" ] || [ -L "$path" ]; then set -- "$@" "$path"; fi; done
 [ $# = 0 ] || find "$@" ! -type d -links +1 -printf 1 -quit`;
-/** The folder without permissions that each mount of an overlayfs creates. Older kernels report no write through such a mount. */
+/**
+ * Name of the directory with mode 0 that each overlayfs mount creates. It reveals an overlay, whose writes
+ * older kernels do not report to fanotify.
+ */
 const OVERLAY_WORK = "work";
-/** Exit codes of rsync that are to be expected while the writers run. */
+/** Exit codes of rsync that are expected while the source is still being written. */
 const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
 /** Options of rsync for {@linkcode LiveCopyOptions.isDisarmed}. */
 const DISARMED = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
-/** A copy of files that are in use, in the three steps of {@linkcode LiveCopy}. */
+/** An operation that copies files that are in use, in the three steps of {@linkcode LiveCopy}. */
 export interface StagedCopy extends Disposable {
   begin(signal: AbortSignal): Promise<void>;
   catchUp(signal: AbortSignal): Promise<void>;
@@ -39,42 +45,57 @@ export interface StagedCopy extends Disposable {
 }
 
 export interface LiveCopyOptions {
-  /** Absolute path of an existing directory that nothing else writes. */
+  /** Absolute path of the target directory. It must exist, and nothing else may write to it. */
   target: string;
-  /** A directory around `target`, if only the path of that one is sure to have no link. Nothing outside it is written. */
+  /**
+   * An ancestor of `target`, for cases in which only the ancestor's path is known to contain no symbolic
+   * links. Nothing outside of `root` is written.
+   */
   root?: string;
   /** Whether `target` is in a volume's disk image. Not needed if the image is mounted at `target` itself. */
   isInImage?: boolean;
-  /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
+  /** Whether to leave out device files, and to strip setuid bits, setgid bits and capabilities from files. */
   isDisarmed?: boolean;
-  /** Names of entries of the source itself that are left out. */
+  /** Names of top-level entries of the source that are not copied. */
   omitted?: readonly string[];
-  /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
+  /**
+   * Receives the number of bytes that the current pass over all files has copied. Only the first pass copies
+   * everything; later passes report the total as zero.
+   */
   onProgress?: OnProgress;
 }
 
 /**
- * Copies a directory that is in use to another one on this node, with owners, modes, times, links, extended attributes and holes. Call
- * {@linkcode prepare} while its writers run, and {@linkcode finish} once they have ended. All programs run in the sandbox. The methods
- * throw `exhausted` if the disk is full; after any failure, a new instance must continue.
+ * Copies a directory that is in use to another directory on this node, with owners, modes, times, links,
+ * extended attributes and holes. Call {@linkcode prepare} while the source is still being written, and
+ * {@linkcode finish} once the writers have exited. All programs run in the sandbox. The methods throw
+ * `exhausted` if the disk is full. After any failure, continue with a new instance.
  */
 export class LiveCopy implements StagedCopy {
-  /** Paths of the source for this process, and in the sandbox. */
+  /**
+   * Path of the source as this process sees it (`outside`), and as programs in the sandbox see it (`inside`).
+   */
   readonly #source: { outside: string; inside: string };
   readonly #target: string;
   readonly #root: string;
   readonly #isInImage: boolean;
-  /** Options of rsync for what is left out. */
+  /** rsync options that exclude the files and attributes that are not copied. */
   readonly #omissions: readonly string[];
   readonly #access: Access;
   readonly #onProgress: OnProgress | undefined;
   readonly #changed = new ChangedFiles();
-  /** Began before a pass that has copied everything else. */
+  /**
+   * Watch for changes of the source. Set only if a complete pass ran after the watch started, so that the
+   * watch knows all remaining changes.
+   */
   #watch: ChangeWatch | undefined;
-  /** Whether the whole target is on the disk. */
+  /** Whether the whole target has been synced to disk. */
   #isSynced = false;
 
-  /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
+  /**
+   * `source` is either the absolute path of a directory that belongs to the agent, or any opened directory.
+   * An opened directory is copied including the file systems that are mounted in it.
+   */
   constructor(
     source: string | ForeignFile,
     { target, root = target, isInImage = false, isDisarmed, omitted = [], onProgress }: LiveCopyOptions,
@@ -96,13 +117,13 @@ export class LiveCopy implements StagedCopy {
     await this.catchUp(signal);
   }
 
-  /** Copies all files. Syncs them, which would otherwise be left to {@linkcode finish}. */
+  /** Copies all files, and syncs them to disk so that {@linkcode finish} has less to sync. */
   async begin(signal: AbortSignal): Promise<void> {
     await this.#copyWhileWritten(signal);
     await this.#syncTarget(signal);
   }
 
-  /** Copies what has changed meanwhile, and begins to note further changes. */
+  /** Copies the changes since the previous pass, and starts watching for further changes. */
   async catchUp(signal: AbortSignal): Promise<void> {
     for (let left = LIVE_ATTEMPTS; left > 0 && this.#watch === undefined; left--) {
       this.#watch = new ChangeWatch(this.#source.outside);
@@ -125,14 +146,17 @@ export class LiveCopy implements StagedCopy {
   }
 
   /**
-   * Makes the target equal to the source, durably. Returns which files it has visited: all if there was no {@linkcode prepare}, if the
-   * kernel has not reported every change, or if a changed file has hard links. A changed file is read whole, and written where it differs.
-   * After {@linkcode prepare}, it syncs only what it has changed, and so does not wait for the writes of other programs.
+   * Makes the target identical to the source, durably. Returns whether it visited only the changed files or
+   * all files. It visits all files if {@linkcode prepare} was not called, if the kernel has not reported
+   * every change, or if a changed file has hard links. A changed file is read in full, and written only where
+   * it differs. After {@linkcode prepare}, only the changed files are synced, so this does not wait for the
+   * writes of other programs.
    */
   async finish(signal: AbortSignal): Promise<"changed" | "all"> {
     using watch = this.#watch;
     this.#watch = undefined;
-    // A disk image has no other writers, and one sync of it is faster than many.
+    // Sync individual files only on a file system that other programs share. A disk image has no other
+    // writers, so one sync of the whole image is faster.
     const isShared = !this.#isInImage && await imageUsage(this.#target) === undefined;
     const unsynced = this.#isSynced && isShared
       ? new UnsyncedChanges(this.#target, { root: this.#root })
@@ -159,7 +183,10 @@ export class LiveCopy implements StagedCopy {
     this.#isSynced = true;
   }
 
-  /** Runs a pass over all files that another pass will follow. Returns like `#copyAll`. */
+  /**
+   * Runs a pass over all files while the source is still being written. Another pass must follow. Returns the
+   * result of `#copyAll`.
+   */
   async #copyWhileWritten(signal: AbortSignal): Promise<boolean> {
     this.#isSynced = false;
     const start = passStart();
@@ -170,7 +197,10 @@ export class LiveCopy implements StagedCopy {
     return await this.#copyAll(start, { accepted: WHILE_WRITTEN, signal });
   }
 
-  /** Runs a pass like that of a move. Returns whether it has missed nothing but the changes during it. */
+  /**
+   * Runs one rsync pass over all files, in the same way as a move between nodes. Returns true if the pass
+   * missed nothing except the changes made while it ran.
+   */
   async #copyAll(start: PassStart, { accepted, signal }: Run): Promise<boolean> {
     const { inside } = this.#source;
     const changed = this.#changed;
@@ -186,21 +216,23 @@ export class LiveCopy implements StagedCopy {
     const onBytes = (bytes: number) =>
       this.#onProgress?.({ doneBytes: doneBytes = bytes, ...sinceMs > 0 && { totalBytes: 0 } });
     const code = await this.#rsync(["--delete", "--info=progress2"], { accepted, onBytes, signal });
-    // The expected total counts whole blocks and folders, so it would leave a rest.
+    // Report completion explicitly. The expected total counts whole blocks and directories, so the progress
+    // would stop short of 100%.
     if (doneBytes > 0) this.#onProgress?.({ doneBytes, totalBytes: doneBytes });
     return [0, VANISHED].includes(code) && changed.isComplete;
   }
 
   /**
-   * Copies only these changes, and returns where the target has changed. Returns undefined, and does nothing, if hard links tie the
-   * changes to other files, or an overlayfs may hide some.
+   * Copies only the given changes, and returns the places in the target that have changed. Does nothing and
+   * returns undefined if a changed file has hard links, or if an overlayfs may have hidden some changes.
    */
   async #copyChanges(changes: Changes, signal: AbortSignal): Promise<ChangedPlaces | undefined> {
     const { inside } = this.#source;
     const target = this.#target;
     if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return undefined;
     const skipped = new Set(changes.replaced.keys());
-    // The parents of the other paths are directories on both sides, so none leads through a link.
+    // Skip paths below a replaced path. The parents of all remaining paths are directories on both sides, so
+    // no path leads through a symbolic link.
     const isDue = (path: string): boolean =>
       path === "" || (!skipped.has(parentOf(path)) && isDue(parentOf(path)));
     const replaced = [...changes.replaced.keys()].filter(isDue);
@@ -221,18 +253,19 @@ export class LiveCopy implements StagedCopy {
       signal,
     });
     await this.#rsync(["--recursive", "--ignore-times"], { paths: copied, signal });
-    // rsync removes an inherited ACL from a new directory or special file only when it finds that again.
+    // Copy new entries a second time. rsync removes an inherited ACL from a directory or special file only if
+    // the entry already exists.
     await this.#rsync(["--recursive"], {
       paths: copied.filter((path) => changes.replaced.has(path)),
       signal,
     });
     await this.#rsync([], { paths: directories.map((path) => path || "."), signal });
-    // rsync would visit all entries of the root.
+    // Set the root directory's time with touch, because rsync would visit all its entries.
     await this.#run(["touch", `--reference=${inside}`, target], { signal });
     return { trees: copied, directories: [...new Set(["", ...directories, ...copied.map(parentOf)])] };
   }
 
-  /** Returns the mount points of the other file systems that are copied. */
+  /** Returns the mount points inside the source whose file systems are copied too. */
   async #innerMounts(): Promise<string[]> {
     if (this.#access.opened === undefined) return [];
     const root = await Deno.realPath(this.#source.outside);
@@ -264,18 +297,23 @@ export class LiveCopy implements StagedCopy {
   }
 }
 
-/** One run of a program. */
+/** Options for one run of a program. */
 interface Run {
-  /** Its input, as Latin-1 strings. If the list is empty, it does not run. */
+  /**
+   * Paths to pass on the program's stdin, as Latin-1 strings. If the list is empty, the program is not run.
+   */
   paths?: readonly string[];
-  /** Exit codes that are no error, besides zero. */
+  /** Exit codes besides zero that count as success. */
   accepted?: readonly number[];
-  /** Receives the counts of `rsync --info=progress2`, in place of the output. */
+  /** Receives the byte counts that `rsync --info=progress2` prints. If set, the output is not returned. */
   onBytes?: (bytes: number) => void;
   signal: AbortSignal;
 }
 
-/** Reports the latest count of each chunk. rsync writes each, such as `\r  1,234,567  12% …`, at once. */
+/**
+ * Calls `onBytes` with the last byte count in each chunk of rsync's output. rsync writes each progress line,
+ * such as `\r 1,234,567 12% …`, in a single write.
+ */
 async function readProgress(
   output: AsyncIterable<Uint8Array>,
   onBytes: (bytes: number) => void,
