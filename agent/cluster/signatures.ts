@@ -13,9 +13,9 @@ export interface Signatures {
   openPins(requireSigned: (nodeId: string) => boolean): Promise<PinnedKeys>;
 }
 
-/** The public keys that this node has seen of the others. */
+/** The public keys of other nodes that this node has seen and pinned. */
 export interface PinnedKeys extends AsyncDisposable {
-  /** Verifies the states that they publish. */
+  /** Verifies the signatures of the states that other nodes publish. */
   verifier: StateVerifier;
   /** Authenticates both sides of a handshake. */
   prover: IdentityProver;

@@ -66,7 +66,7 @@ export const NO_SECRET: Uint8Array = new Uint8Array(KEY_BYTES);
 
 /** Derives the sealing keys with HKDF from the secrets that all members share, or from {@linkcode NO_SECRET} if there are none. */
 export function derivedKeys(secrets: () => readonly Uint8Array[]): SealingKeys {
-  // A derivation costs more than the decryption of a record.
+  // Cache the derived keys, because a derivation costs more than decrypting a record.
   let known = new Map<string, SealingKey>();
   const all = () => {
     const given = secrets();
@@ -151,10 +151,13 @@ function contextOf(key: string, { counter, writer }: RecordVersion): string {
   return JSON.stringify([key, counter, writer]);
 }
 
-/** Length of a sealing key's id, bytes. */
+/** Length of a sealing key's id, in bytes. */
 const KEY_ID_BYTES = 8;
 
-/** The keys of a message in gossip, and the text that tells its kind from others. */
+/**
+ * Options for encrypting a gossip message. `context` is the additional authenticated data, which
+ * distinguishes this kind of message from others.
+ */
 interface MessageSealing {
   keys: SealingKeys;
   context: string;

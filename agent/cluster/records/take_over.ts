@@ -4,16 +4,20 @@ import type { SignedRecord } from "./core/record.ts";
 import type { RecordStore } from "./records.ts";
 
 export interface TakeOverOptions {
-  /** Selects the records, including tombstones. */
+  /** Selects the records to re-sign. Also called for tombstones. */
   isAffected: (record: SignedRecord) => boolean;
-  /** Reports whether a record needs no confirmation by an operator, whatever its kind. By default all do. */
+  /**
+   * Returns whether a record is exempt from confirmation by an operator, regardless of its kind. By default,
+   * no record is exempt.
+   */
   isTrusted?: (record: SignedRecord) => boolean;
   log: Log;
 }
 
 /**
- * Signs records of other nodes with this node's key, because members refuse the signatures of those that are no members. Each notes
- * its former writer if an operator must confirm it. Skips unreadable records, so that they do not prevent a revocation.
+ * Re-signs other nodes' records with this node's key, because members reject signatures of nodes that are not
+ * members. If an operator must confirm a record, the new revision names the former writer. Skips unreadable
+ * records, so that they do not block a revocation.
  */
 export async function takeOver(
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain">,
@@ -34,7 +38,8 @@ export async function takeOver(
   await Promise.all(
     [...records.table.records].filter(isAffected).filter(isReadable).map((record) => {
       const isKept = record.value === undefined || records.writers.treatmentOf(record) === "kept";
-      // A trusted node may itself have signed the record for a revoked one.
+      // Even a trusted writer may only have re-signed a revoked node's record, so keep the existing
+      // `revokedWriter`.
       const suspect = isTrusted(record) ? record.revokedWriter : record.version.writer;
       return records.signAgain(record, { revokedWriter: isKept ? "" : suspect });
     }),

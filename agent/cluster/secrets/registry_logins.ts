@@ -6,7 +6,7 @@ import type { Records } from "../records/records.ts";
 
 const PREFIX = "registry/";
 
-/** Maximum number of registries with stored credentials. Further ones are refused. */
+/** Maximum number of registries with stored credentials. Logins to further registries are rejected. */
 export const MAX_REGISTRIES = 256;
 /** Maximum length of a user name, and of a password or token. */
 const [MAX_USER_LENGTH, MAX_PASSWORD_LENGTH] = [1_024, 16_384];
@@ -16,7 +16,7 @@ export interface RegistryLogin {
   /** Host of the registry, as in image references. */
   registry: string;
   username: string;
-  /** Time of the last change, milliseconds since the epoch. */
+  /** Time of the last change, in milliseconds since the Unix epoch. */
   changedAtMs: number;
 }
 

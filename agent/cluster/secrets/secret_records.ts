@@ -3,15 +3,15 @@ import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
 
-/** Maximum number of secrets in the cluster. Further ones are refused. */
+/** Maximum number of secrets in the cluster. Creating more is rejected. */
 export const MAX_SECRETS = 1_024;
-/** Maximum size of a secret's value, bytes, as in Docker. A request beyond the limit gets `invalid_argument`. */
+/** Maximum size of a secret's value, in bytes, as in Docker. A larger value fails with `invalid_argument`. */
 export const MAX_SECRET_BYTES = 512_000;
 
 /** A secret without its value. */
 export interface StoredSecret {
   name: string;
-  /** Time of the last change, milliseconds since the epoch. */
+  /** Time of the last change, in milliseconds since the Unix epoch. */
   changedAtMs: number;
 }
 

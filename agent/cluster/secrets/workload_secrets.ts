@@ -8,8 +8,8 @@ import type { Records } from "../records/records.ts";
 /** Maximum time to wait for a secret or file content that this node has not received yet, in milliseconds. */
 const ARRIVAL_MS = 2_000;
 /**
- * Maximum size of a secret in an environment variable, bytes: the kernel's limit for a variable minus a reserve for its name.
- * Beyond the limit, a spawn is refused.
+ * Maximum size of a secret in an environment variable, in bytes: the kernel's limit for a variable, minus a
+ * reserve for the variable's name. Spawning a workload with a larger secret is rejected.
  */
 export const MAX_SECRET_ENV_BYTES = 131_072 - 512;
 

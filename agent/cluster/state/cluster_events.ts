@@ -6,15 +6,21 @@ import type { WorkloadChange } from "./core/workload_change.ts";
 /** A cluster event, with the name of the node that it concerns. */
 export type ClusterEventInit = MessageInitShape<typeof ClusterEventSchema>;
 
-/** Circumstances of an event. */
+/** Options for emitting a cluster event. */
 export interface EventOptions {
-  /** Name of the workload or application that it concerns. For a note, by default that of the first workload in its text. */
+  /**
+   * Name of the workload or application that the event concerns. For a note, defaults to the name of the
+   * first workload mentioned in the text.
+   */
   name?: string;
-  /** Set if other nodes cannot derive the event, so that it is gossiped. Never set it for a fact that every node reports. */
+  /**
+   * Whether to gossip the event, because other nodes cannot observe it themselves. Never set this for a fact
+   * that every node reports.
+   */
   isShared?: boolean;
 }
 
-/** The event of a member whose machine begins to shut down. */
+/** Text of the event that is emitted when a member's machine begins to shut down. */
 export const SHUTDOWN_EVENT = "shutting down";
 
 const WORKLOAD_ID = /(?<![\w-])[0-9a-f]{12}(?![\w-])/g;
@@ -33,18 +39,24 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
 
   readonly #listeners = new Set<(event: ClusterEventInit, options: EventOptions) => void>();
 
-  /** `nameOf` returns the name of the workload with an id; empty if it has none. */
+  /**
+   * `nameOf` returns the name of the workload with the given id, or an empty string if the workload has no
+   * name.
+   */
   constructor(readonly nowMs: () => number, readonly nameOf: (id: string) => string = () => "") {
     super();
   }
 
-  /** Calls `listener` during each later `emit`. Unlike a reader, it misses none. Returns a function that removes it. */
+  /**
+   * Calls `listener` synchronously for each future event. Unlike a subscriber of the stream, a listener never
+   * misses an event. Returns a function that removes the listener.
+   */
   listen(listener: (event: ClusterEventInit, options: EventOptions) => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
   }
 
-  /** Publishes an event. In the text of a note, the ids of workloads become their names. */
+  /** Publishes an event. Workload ids in the text of a note are replaced with the workloads' names. */
   emit(node: string, event: ClusterEventInit["event"], options: EventOptions = {}): void {
     let { name = "" } = options;
     if (event?.case === "note") {
@@ -52,7 +64,8 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
       const value = text.replace(WORKLOAD_ID, (id) => {
         const own = this.nameOf(id);
         name ||= own;
-        // A note that has the name already needs the id to tell two workloads apart.
+        // Keep the id if the text already contains the name, because the id then distinguishes two workloads
+        // with that name.
         return own === "" || text.includes(`"${own}"`) ? id : own;
       });
       event = { case: "note", value };

@@ -27,19 +27,28 @@ export class ClusterRoutes {
   readonly #options: ClusterRoutesOptions;
   /** Snapshot of each member's address and proxy port at the last call of {@linkcode haveMoved}. */
   #endpoints: ReadonlyMap<string, string> = new Map();
-  /** The members at the last call of {@linkcode changes}, and the endpoints of those to which routes may lead. */
+  /**
+   * The member list at the last call of {@linkcode changes}. `#usedEndpoints` has the endpoints of the
+   * members that routes may lead to.
+   */
   #members?: ReturnType<SerfMember["members"]>;
   readonly #usedEndpoints = new Map<string, string>();
-  /** The routes to this node's workloads at that call, by group. */
+  /** The routes to this node's workloads at the last call of {@linkcode changes}, by route group. */
   #own: ReadonlyMap<string, readonly OwnRoute[]> = new Map([[UNGROUPED, []]]);
-  /** Groups whose rules were not known for certain at that call. */
+  /**
+   * Route groups whose stored rules were incomplete at the last call of {@linkcode changes}. The next call
+   * rebuilds them.
+   */
   #unsure = new Set<string>();
 
   constructor(options: ClusterRoutesOptions) {
     this.#options = options;
   }
 
-  /** Returns the groups that may have changed since the last call; see {@linkcode group}. `own` are the routes to this node's workloads. */
+  /**
+   * Returns the route groups that may have changed since the last call; see {@linkcode group}. `own` are the
+   * routes to this node's workloads.
+   */
   changes(own: readonly OwnRoute[]): RouteChanges {
     const { core } = this.#options;
     const { routePlan } = core;
@@ -60,10 +69,11 @@ export class ClusterRoutes {
   /**
    * Returns the proxy's configuration for an application or a single workload:
    *
-   * - routes to this node's workloads as of the last {@linkcode changes}, with instances on other nodes as fallbacks
+   * - routes to this node's workloads as of the last {@linkcode changes}, with instances on other nodes as
+   *   fallbacks
    * - routes to workloads that run only on other nodes
    * - outages: workloads that are unavailable
-   * - services, also those that have routes but no replicas
+   * - services, including services that have routes but no replicas
    */
   group(key: string): RouteGroup {
     const { core: { routePlan }, apps } = this.#options;
@@ -73,11 +83,13 @@ export class ClusterRoutes {
     if (stored.isIncomplete) this.#unsure.add(key);
     const services = withStoredRoutes(planned.services, stored);
     const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
-    // A replica from before a service got its rules loses its own host name too.
+    // Hide the individual host names of all replicas of a service with rules, including replicas that started
+    // before the rules were added.
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
-    // The first entry of a service is the one with its replicas.
+    // Reverse the list so that the first entry of each service wins, which is the entry with the service's
+    // replicas.
     const versions = new Map(services.toReversed().map((each) => [each.id, protectionsVersion([each])]));
     return {
       routes: hidden(routes).map((route) => {
@@ -111,7 +123,10 @@ export class ClusterRoutes {
     return haveMoved;
   }
 
-  /** Reports whether a node to which routes may lead has appeared, moved or vanished since the last call. */
+  /**
+   * Returns whether any node that routes may lead to has appeared, changed its address or disappeared since
+   * the last call.
+   */
   #hasOtherUpstreams(): boolean {
     const members = this.#options.membership.members();
     if (members === this.#members) return false;
@@ -123,7 +138,7 @@ export class ClusterRoutes {
     return true;
   }
 
-  /** Returns a text with all that `#upstream` reads of a node. */
+  /** Returns a string with every property of a node that `#upstream` reads, for detecting changes. */
   #endpointOf(nodeId: string): string {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) return "";
@@ -179,14 +194,17 @@ export class ClusterRoutes {
     }
     const hostname = member.address.host;
     const port = hopPortOf(member);
-    // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in
-    // the host name.
+    // A node that runs the upstream Go implementation serves workloads on their host ports. Like this node,
+    // it selects the workload by the id in the host name.
     if (isForeign(member)) return { kind: "tcp", hostname, port: hostPort };
     return port === undefined ? undefined : { kind: "peer", node: nodeId, hostname, port };
   }
 }
 
-/** Returns outages for the routes that this node's workloads have withdrawn before the plan knows why, so that their ports stay open. */
+/**
+ * Returns temporary outages for local routes that are still in the route plan, although their workloads have
+ * just withdrawn them. The outages keep the ports open until the plan is updated.
+ */
 function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[]): Outage[] {
   const routed = new Set(routes.map(key));
   return planned.filter((route) => route.target.kind === "local" && !routed.has(key(route))).map((

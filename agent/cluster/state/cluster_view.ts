@@ -65,7 +65,7 @@ export class ClusterView {
       const node = create(NodeSchema, { id, ip: member?.address.host ?? header?.node?.ip ?? "", name });
       return [{ ...(header ?? create(NodeStateResponseSchema)), node, workloads }];
     });
-    // Absent nodes, of which only stored requests are known.
+    // Add the absent nodes, which are known only from the stored spawn requests of their workloads.
     for (const [id, workloads] of byNode) {
       const node = create(NodeSchema, { id, name: this.nodeName(id) });
       states.push({ ...create(NodeStateResponseSchema), node, workloads });
@@ -80,7 +80,8 @@ export class ClusterView {
   find(idOrName: string): ListedInstance {
     const service = parseServiceName(idOrName);
     const found = service ? { kind: "none" } as const : this.#core.find(parseIdOrName(idOrName));
-    // An application goes before the beginning of an id, which clients can choose by their request ids.
+    // An application name takes precedence over a workload id prefix, because clients can influence workload
+    // ids through their request ids.
     const isExact = found.kind === "found" &&
       (found.id === idOrName || found.instances[0].workload.sourceRequest?.name === idOrName);
     const replica = !isExact
@@ -110,8 +111,8 @@ export class ClusterView {
   }
 
   /**
-   * Returns a workload and its node if the node is unreachable or the workload is stalled; otherwise undefined. The workload has
-   * that status. Finds the workload like {@linkcode ClusterView.find}.
+   * Finds a workload like {@linkcode ClusterView.find}. If its node is unreachable or the workload is
+   * stalled, returns the workload with that status, and the node. Otherwise, returns undefined.
    */
   unreachable(idOrName: string): { workload: WorkloadState; node: Node } | undefined {
     const { isLive, nodeId, nodeName, workload, impairment } = this.find(idOrName);
@@ -140,8 +141,8 @@ export class ClusterView {
   }
 
   /**
-   * Returns a workload with a domain that overlaps this one, even if its node is unreachable. Ignores replicas, because their domains
-   * belong to the application.
+   * Returns a workload with a domain that overlaps `domain`, even if the workload's node is unreachable.
+   * Ignores replicas, because their domains belong to the application.
    */
   atDomain(domain: string): ListedInstance | undefined {
     return this.#core.list().find(({ workload: { sourceRequest } }) => {
@@ -210,8 +211,8 @@ export class ClusterView {
 }
 
 /**
- * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has plain volumes or pinned folders, it cannot run
- * on another node, so the reason says that it waits for the unreachable node.
+ * Returns a workload's state with the status {@linkcode UNREACHABLE}. A workload with unmirrored volumes or
+ * pinned directories cannot run on another node, so its `reason` says that it waits for the unreachable node.
  */
 function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
   const { sourceRequest } = workload;
@@ -284,8 +285,9 @@ export function suggestedNames(
 }
 
 /**
- * Reports whether replica `a` is preferred to replica `b`. The criteria are, in this order: a reachable node, a better status, that
- * it receives requests, a lower slot. During an update, the old and the new replica of a slot can both be healthy.
+ * Returns whether replica `a` is preferred to replica `b`. The criteria are, in this order: a reachable node,
+ * a better status, receiving requests, and a lower slot number. During an update, the old and the new replica
+ * of a slot can both be healthy.
  */
 function isBetter(a: ListedInstance, b: ListedInstance, isServing: IsServing): boolean {
   const [rankA, rankB] = [a, b].map(({ isLive, workload }) =>

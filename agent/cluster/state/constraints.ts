@@ -12,7 +12,7 @@ export interface NodeAttributes {
 
 /** A parsed constraint. */
 export interface Constraint {
-  /** Original text. */
+  /** The constraint as the user wrote it. */
   text: string;
   holds(node: NodeAttributes): boolean;
 }
@@ -41,7 +41,7 @@ export function brokenConstraint(
   return constraints.find((constraint) => !constraint.holds(node))?.text;
 }
 
-/** Why a node is not asked to run a workload, and what would change that. */
+/** Why placement excludes a node for a workload, and how to make the node eligible. */
 export interface Exclusion {
   kind: "constraint" | "cordon";
   reason: string;
@@ -49,8 +49,9 @@ export interface Exclusion {
 }
 
 /**
- * Returns a function that tells why a node must not run all of these workloads; undefined if only the node's own admission can
- * refuse them. Throws like {@linkcode parseConstraints}.
+ * Returns a function that checks whether a cordon or a constraint excludes a node from running these
+ * workloads together. The function returns undefined for an eligible node, which may still reject the
+ * workloads at admission. Throws like {@linkcode parseConstraints}.
  */
 export function exclusionOf(
   requests: readonly { constraints: readonly string[] }[],

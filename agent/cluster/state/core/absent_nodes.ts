@@ -16,26 +16,32 @@ interface Context {
   emit(effect: ClusterEffect): void;
 }
 
-/** An unreachable node of whose workloads only the stored requests are known. */
+/**
+ * An unreachable node whose state is unknown. Its workloads are known only from their stored spawn requests.
+ */
 export interface AbsentNode extends StoredNode {
   /** Monotonic time since which the node counts as failed, in milliseconds; undefined if it has left gracefully. */
   deadMs: number | undefined;
   /**
-   * Whether it was live when this node's agent was stopped gracefully, and has been neither seen nor revoked since. In a planned shutdown
-   * of all members, the last ones have nobody to tell that they leave.
+   * Whether the node is presumed stopped rather than failed. True if it was live when the local agent was
+   * last stopped gracefully, and has been neither seen nor revoked since. This is needed because, in a
+   * planned shutdown of all members, the last members have nobody to notify that they are leaving.
    */
   isAwaited: boolean;
 }
 
 /**
- * Adds the workloads of absent nodes to the index of instances, so that they are listed, stopped and rescheduled like those of any
- * unreachable node. A node is absent if it has stored requests, is not live, and its state is unknown: it failed before this agent
- * started, as in an outage of all members, or it was revoked or removed from the membership.
+ * Adds the workloads of absent nodes to the instance index, so that they are listed, stopped and rescheduled
+ * like the workloads of any unreachable node.
+ *
+ * A node is absent if it has stored spawn requests, is not live, and its state is unknown. This happens if
+ * the node failed before the local agent started (as in an outage of all members), or if it was revoked or
+ * removed from the membership.
  */
 export class AbsentNodes {
   readonly #context: Context;
   readonly #nodes = new Map<string, AbsentNode>();
-  /** Node ids by workload id; see {@linkcode presume}. */
+  /** For each workload that is presumed to be running, the id of its node; see {@linkcode presume}. */
   readonly #presumed = new Map<string, string>();
 
   constructor(context: Context) {
@@ -50,7 +56,10 @@ export class AbsentNodes {
     return this.#nodes.get(nodeId);
   }
 
-  /** Ids of the members that the next agent awaits if this one is stopped now; see {@linkcode AbsentNode.isAwaited}. */
+  /**
+   * Ids of the members that, if this agent stops now, its next run will presume stopped rather than failed;
+   * see {@linkcode AbsentNode.isAwaited}.
+   */
   get leftBehind(): string[] {
     const { table, awaited } = this.#context;
     const live = table.nodes.values().filter(({ kind, life }) => kind === "hypercore" && life === "live");
@@ -58,8 +67,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Presumes that mirrored workloads run at their stored addresses until the states of their nodes arrive, so that their published ports
-   * stay open. That includes the moments in which such a node is not absent: before the first sweep, and just after its return.
+   * Presumes that mirrored workloads are running at their stored addresses until their nodes' states arrive,
+   * so that published ports stay open. The presumption also holds while such a node does not count as absent:
+   * before the first sweep, and just after the node reconnects.
    */
   presume(): void {
     const { requests, selfId, table, touched } = this.#context;
@@ -101,8 +111,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Counts the absences from now on. Called when a majority has returned: the other machines may be about to follow. All nodes then
-   * count from the same moment, so that they take their turns in rescheduling.
+   * Restarts the failure timers of all absent nodes. Called when this node regains a majority, because the
+   * remaining machines may be about to come back too. All nodes then count from the same time, so that they
+   * take turns in rescheduling as planned.
    */
   restartTimers(): void {
     const { nowMs } = this.#context;
@@ -118,7 +129,10 @@ export class AbsentNodes {
     }
   }
 
-  /** `failedMs` is the time at which gossip reported the node's failure, if it has. */
+  /**
+   * Re-evaluates whether a node is absent, and updates its instances in the index. `failedMs` is the time at
+   * which gossip reported the node's failure, if it did.
+   */
   #update(nodeId: string, failedMs?: number): void {
     const { nowMs, instances, touched, tombstones, selfId, table, requests, awaited } = this.#context;
     const view = table.get(nodeId);
@@ -129,7 +143,8 @@ export class AbsentNodes {
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
     for (const [id, { state }] of before?.instances ?? []) {
-      // The node's own state may have replaced the instance already.
+      // Keep the instance if its request is still stored, or if the node's published state has already
+      // replaced it.
       if (stored?.instances.has(id) || instances.instanceOf(id, nodeId)?.state !== state) continue;
       instances.set(id, nodeId, undefined);
       touched.add(id);

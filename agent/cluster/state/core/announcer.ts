@@ -27,8 +27,9 @@ type Event = ClusterEffect & { kind: "event" };
 const ROUNDING = 1e-6;
 
 /**
- * Announces this node's state by gossip: state changes, and one heartbeat after the last of them, for nodes that missed it. A token
- * bucket limits the rate. Changes are sent immediately while the bucket has tokens; otherwise, they are coalesced into one later event.
+ * Broadcasts this node's state by gossip. Sends each state change, and one heartbeat after the last change
+ * for nodes that missed it. A token bucket limits the rate. Changes are sent immediately while the bucket has
+ * tokens; otherwise, they are coalesced into one later event.
  */
 export class Announcer {
   readonly #own: OwnState;
@@ -36,13 +37,19 @@ export class Announcer {
   #announced: StateVersion;
   #tokens = MAX_DELTAS;
   #tokensAtMs = 0;
-  /** Time of the next heartbeat that follows a change or refutes a doubt. */
+  /**
+   * When the next gossiped heartbeat is due. A heartbeat is sent after a state change, or to refute a report
+   * that this node is silent.
+   */
   #beatMs = Infinity;
   #refuteMs = -Infinity;
   /** Number of heartbeats gossiped, including those that replace a state change too large for an event. */
   skipped = 0;
 
-  /** Whether this node has written records that it could not broadcast. The next event announces them by their digest. */
+  /**
+   * Whether this node has written records that it could not broadcast. The next event announces the records'
+   * digest instead.
+   */
   #hasNewRecords = false;
   /** Last announced digest of this node's records. */
   #digest = 0n;
@@ -52,8 +59,8 @@ export class Announcer {
   readonly #records: () => bigint;
 
   /**
-   * `isMixed` reports whether events must be hidden from nodes that run the Go original. `records` returns the digest of this
-   * node's records.
+   * `isMixed` returns whether the cluster has nodes that run the upstream Go implementation, from which
+   * events must be hidden. `records` returns the digest of this node's records.
    */
   constructor(
     options: {
@@ -103,14 +110,14 @@ export class Announcer {
     return [event];
   }
 
-  /** Schedules a heartbeat, because another node doubts that this one is alive. */
+  /** Schedules a heartbeat to refute another node's suspicion that this node has failed. */
   refute(nowMs: number): void {
-    // One that is scheduled already answers this doubt too.
+    // If a refuting heartbeat is already scheduled, it answers this suspicion too.
     if (this.#refuteMs <= nowMs) this.#refuteMs = Math.max(nowMs, this.#refuteMs + REFUTE_MS);
     this.#beatMs = Math.min(this.#beatMs, this.#refuteMs);
   }
 
-  /** Returns the event that tells all nodes of a doubt about another one. */
+  /** Returns the gossip event that tells all nodes that another node's heartbeats are missing. */
   doubt(doubt: Pick<Doubt, "nodeId" | "silentMs" | "watcherId">): Event {
     const payload = toBinary(DoubtSchema, create(DoubtSchema, doubt));
     return { kind: "event", name: GOSSIP.doubt, payload, agentsOnly: this.#isMixed() };

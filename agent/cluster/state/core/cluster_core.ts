@@ -41,12 +41,16 @@ import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./liveness/witnesses.ts";
 import { type Condition, conditionText, type ProbeResults } from "./liveness/conditions.ts";
 
-/** Least time between two effects `message-refused`, so that a member cannot fill the log; milliseconds. */
+/**
+ * Minimum interval between two `message-refused` effects, in milliseconds, so that a member cannot flood the
+ * log.
+ */
 const REFUSAL_REPORT_MS = 60_000;
 
 /**
- * Cluster logic of a node, as a state machine without I/O. Takes inputs and the time (`nowMs`, milliseconds since the epoch) and
- * returns effects, which the driver performs. The driver must call {@linkcode ClusterCore.tick} at {@linkcode nextWakeMs}.
+ * Cluster logic of a node, as a state machine without I/O. Takes inputs and the time (`nowMs`, in
+ * milliseconds since the Unix epoch) and returns effects, which the driver performs. The driver must call
+ * {@linkcode ClusterCore.tick} at {@linkcode nextWakeMs}.
  */
 export class ClusterCore {
   readonly #context: CoreContext;
@@ -71,7 +75,10 @@ export class ClusterCore {
   #local: LocalState | undefined;
   #selfMember: ClusterMember | undefined;
   #members: KnownMembers | undefined;
-  /** What the records said of the members at the last count; undefined before the first list of members. */
+  /**
+   * The active member ids from the records when the majority was last checked. Undefined until the first
+   * member list arrives.
+   */
   #counted: Iterable<string> | undefined;
 
   /** Throws an Error if the stored tombstones in `options` are invalid. */
@@ -141,7 +148,10 @@ export class ClusterCore {
 
   // ---- Inputs.
 
-  /** Handles a change of this node's state. Workloads are compared by reference, so an unchanged one must be the same object. */
+  /**
+   * Handles a change of this node's state. Workloads are compared by reference, so an unchanged workload must
+   * be the same object.
+   */
   localChanged(nowMs: number, local: LocalState): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#local = local;
@@ -149,14 +159,15 @@ export class ClusterCore {
     });
   }
 
-  /** Handles a change of the results of this node's probes. */
+  /** Handles new results of the health probes that this node runs on itself. */
   probed(nowMs: number, results: ProbeResults): ClusterEffect[] {
     return this.#input(nowMs, () => {
       const hadBadLink = this.hasBadLink;
       this.#context.probes = results;
       this.#updateOwn();
       if (hadBadLink && !this.hasBadLink) this.#sync.retryNow(this.#context.table.nodes.keys());
-      // Only a heartbeat is small enough for a bad link.
+      // Announce the change of the link's health with heartbeats, because only they are small enough to pass
+      // a link that drops large packets.
       if (this.hasBadLink !== hadBadLink) {
         this.#heartbeats.ask(this.#context.ring.watchers().map(({ id }) => id));
         this.#announcer.refute(this.#context.nowMs);
@@ -165,8 +176,9 @@ export class ClusterCore {
   }
 
   /**
-   * Handles a change of the membership. `members` is the complete list, including this node. The workloads of a node that has failed
-   * lose their routes unless its proxy serves on, and are passed to {@linkcode Failover.check}.
+   * Handles a change of the membership. `members` is the complete list, including this node. The workloads of
+   * a failed node are passed to {@linkcode Failover.check}, and lose their routes unless the node's proxy is
+   * still serving.
    */
   members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
     return this.#input(nowMs, () => {
@@ -217,7 +229,7 @@ export class ClusterCore {
     });
   }
 
-  /** Handles the payload of another node's effect `direct`. */
+  /** Handles a message that another node has sent directly to this node with the `direct` effect. */
   direct(nowMs: number, payload: Uint8Array): ClusterEffect[] {
     return this.#input(nowMs, () => {
       try {
@@ -232,7 +244,9 @@ export class ClusterCore {
   fetched(nowMs: number, nodeId: string, answer: StateUpdate | Error): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#sync.fetched(nodeId, answer);
-      // Its watchers may have doubted it before this node joined, and no summary covers a node whose state is unknown.
+      // If the node's state is still unknown, check whether the node is alive. Its watchers may have reported
+      // it silent before the local node joined, and heartbeat summaries do not help for a node without a
+      // known state.
       const view = this.#context.table.get(nodeId);
       if (answer instanceof Error && view !== undefined && view.state === undefined) {
         this.#detector.check(view);
@@ -241,8 +255,10 @@ export class ClusterCore {
   }
 
   /**
-   * Handles a member's report of the incarnation that it knows of this node. A higher one is that of a clone, whose state the member
-   * would keep for ever. The report is not signed, so it raises the incarnation no further than a restart would.
+   * Handles a member's report of the incarnation number that it has stored for this node. A number higher
+   * than this node's own came from a clone, and the member would keep the clone's state forever, so this node
+   * raises its incarnation above it. The report is not signed, so it may raise the incarnation no further
+   * than a restart would.
    */
   knownAs(nowMs: number, incarnation: bigint): ClusterEffect[] {
     const { own } = this.#context;
@@ -302,14 +318,18 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#failover.unattended.answered(nodeId, report));
   }
 
-  /** Must be called before this node first applies its published ports; see `AbsentNodes.presume`. */
+  /**
+   * Presumes that the mirrored workloads of nodes with unknown state are still running; see
+   * `AbsentNodes.presume`. Must be called before this node first applies its published ports.
+   */
   beginServing(nowMs: number): ClusterEffect[] {
     return this.#input(nowMs, () => this.#context.absent.presume());
   }
 
   /** Handles the result of the effect `ask-witness`. */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
-    // A small answer can pass a bad link, and does not show that its node can serve.
+    // Ignore a witness that counts as failed because its link drops large packets. A small response can pass
+    // such a link, and does not prove that the node can serve.
     const view = this.#context.table.get(question.nodeId);
     if (view?.hasBadLink && view.life !== "live") return [];
     return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));
@@ -341,12 +361,17 @@ export class ClusterCore {
     });
   }
 
-  /** Has the routes applied again after a change of the records that contain the rules of an application's services. */
+  /**
+   * Triggers an update of an application's routes. Called when the records with the routing rules of its
+   * services have changed.
+   */
   rulesChanged(nowMs: number, application: string): ClusterEffect[] {
     return this.#input(nowMs, () => this.#routes.servingChanged(application));
   }
 
-  /** Records that a request to stop a workload was sent to a node that runs the Go original. */
+  /**
+   * Records that a request to stop a workload was sent to a node that runs the upstream Go implementation.
+   */
   stopAsked(nowMs: number, id: string): ClusterEffect[] {
     return this.#input(nowMs, () => this.#originals.stopAsked(id));
   }
@@ -356,7 +381,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => {});
   }
 
-  /** Returns the time of the next {@linkcode tick}, milliseconds since the epoch. */
+  /** Returns when {@linkcode tick} must be called next, in milliseconds since the Unix epoch. */
   nextWakeMs(): number {
     const { clock } = this.#context;
     const steadyMs = Math.min(
@@ -379,12 +404,12 @@ export class ClusterCore {
 
   // ---- Reads.
 
-  /** Returns all nodes, this one first. */
+  /** Returns all nodes, with the local node first. */
   nodes(): NodeSummary[] {
     return this.#reads.nodes(this.#selfMember);
   }
 
-  /** Returns the addresses of the few live nodes that watch this one. */
+  /** Returns the addresses of the few live nodes that monitor this node's heartbeats. */
   watcherAddresses(): ClusterMember["address"][] {
     return this.#context.ring.watchers().map(({ member }) => member.address);
   }
@@ -399,18 +424,24 @@ export class ClusterCore {
     return this.#reads.root(nodeId);
   }
 
-  /** Further queries, for the history of incidents. */
+  /** Additional queries, used by the incident history. */
   get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds"> {
     return this.#reads;
   }
 
-  /** See `UnattendedWorkloads.writtenMs`; milliseconds since the epoch. */
+  /**
+   * Returns when a workload last wrote to its mirrors while its node's agent was down, in milliseconds since
+   * the Unix epoch. Undefined if no such write is known.
+   */
   unattendedWriteMs(id: string): number | undefined {
     const steadyMs = this.#failover.unattended.writtenMs(id);
     return steadyMs && this.#context.clock.toWallMs(steadyMs);
   }
 
-  /** Returns whether and where the proxy of an unreachable node serves, and when it has last answered, in milliseconds since the epoch. */
+  /**
+   * Returns the status of an unreachable node's proxy, which can outlive the agent: whether it is serving,
+   * its address, and when it last responded, in milliseconds since the Unix epoch.
+   */
   loneProxy(nodeId: string): { isUp: boolean; answeredMs?: number; address?: ProxyProbe["address"] } {
     const steadyMs = this.#proxies.answeredMs(nodeId);
     return {
@@ -440,7 +471,9 @@ export class ClusterCore {
     return this.#reads.named(name);
   }
 
-  /** See {@linkcode Failover.isStillDue}. */
+  /**
+   * Returns whether a delayed rescheduling of a workload may proceed; see {@linkcode Failover.isStillDue}.
+   */
   isRescheduleDue(id: string): boolean {
     return this.#failover.isStillDue(id);
   }
@@ -456,12 +489,18 @@ export class ClusterCore {
     return this.#context.tombstones.has(id);
   }
 
-  /** See {@linkcode DuplicateWatch.isReplaced}. */
+  /**
+   * Returns whether an instance on another node replaces the local instance of a workload; see {@linkcode
+   * DuplicateWatch.isReplaced}.
+   */
   isReplaced(id: string): boolean {
     return this.#duplicates.isReplaced(id);
   }
 
-  /** Returns the arbiters of a key: the `count` highest-ranked live nodes by rendezvous hashing. Can include this node. */
+  /**
+   * Returns the lock managers for a key: the `count` highest-ranked live nodes by rendezvous hashing. Can
+   * include this node.
+   */
   arbiters(key: string, count: number): readonly string[] {
     return new Rendezvous(this.#context.liveNodes()).first(key, count);
   }
@@ -501,7 +540,10 @@ export class ClusterCore {
     yield* this.#context.table.updates();
   }
 
-  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  /**
+   * Returns the name of a node, even if it is known only from stored records. Returns undefined if the node
+   * is unknown.
+   */
   nodeName(nodeId: string): string | undefined {
     return this.#reads.nodeName(nodeId);
   }
@@ -511,7 +553,7 @@ export class ClusterCore {
     return this.#context.tombstones.serialise();
   }
 
-  /** See {@linkcode CoreContext.electorate}. */
+  /** Returns the ids of the nodes that count toward a majority; see {@linkcode CoreContext.electorate}. */
   electorate(): string[] {
     return this.#context.electorate();
   }
@@ -526,23 +568,35 @@ export class ClusterCore {
     return this.#context.rank.hasMajority;
   }
 
-  /** Whether this node's link passes only small packets, so that it hears the others but exchanges no records with them. */
+  /**
+   * Whether this node's network link passes only small packets. The node then still receives heartbeats, but
+   * cannot exchange records.
+   */
   get hasBadLink(): boolean {
     return this.#context.probes.failed.includes("network");
   }
 
-  /** Whether this node has a bad link and another live one has not, so that it counts as failed there. */
+  /**
+   * Whether this node's link drops large packets while another live node's link is healthy. The healthy node
+   * then treats this node as failed.
+   */
   get hasWorseLink(): boolean {
     return this.hasBadLink &&
       this.#context.ring.others.some(({ life, hasBadLink }) => life === "live" && !hasBadLink);
   }
 
-  /** The conditions for which this node admits no workload. A bad link that all have is none, because no other node would do better. */
+  /**
+   * The health conditions that keep this node from admitting workloads. A bad link does not count if all
+   * nodes have one, because no other node would do better.
+   */
   get barringConditions(): Condition[] {
     return this.#context.probes.failed.filter((each) => each !== "network" || this.hasWorseLink);
   }
 
-  /** Ids of the members that the next agent takes for stopped, not failed, until it has seen them, if this one is stopped now. */
+  /**
+   * Ids of the members that, if this agent stops now, its next run will presume stopped rather than failed
+   * until it sees them again.
+   */
   get leftBehind(): string[] {
     return this.#context.absent.leftBehind;
   }
@@ -591,7 +645,10 @@ export class ClusterCore {
     this.#context.emit({ kind: "message-refused", name, error });
   }
 
-  /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */
+  /**
+   * Runs at the end of each input. Re-evaluates the workloads that the input has affected, and lets each
+   * state machine emit the effects that are due.
+   */
   #settle(): void {
     const { nowMs, touched, rank, requests } = this.#context;
     if (this.#counted !== undefined && this.#counted !== requests.activeMemberIds()) this.#count();
