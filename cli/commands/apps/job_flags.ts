@@ -7,8 +7,9 @@ import { UsageError } from "../../exit.ts";
 import type { SpawnMessage } from "../workloads/spawn_options.ts";
 
 /**
- * Gives the flags of `run SERVICE` the meanings in which Compose differs from Docker: `--entrypoint` can have several words, and a volume
- * can be one of the Compose file. Throws {@linkcode UsageError}.
+ * Interprets the flags of `run SERVICE` as Compose does, where that differs from `docker run`: `--entrypoint`
+ * can have several words, and a volume name can refer to a volume in the Compose file. Throws {@linkcode
+ * UsageError}.
  */
 export function asInCompose(flags: SpawnMessage, input: ComposeInput): SpawnMessage {
   return {

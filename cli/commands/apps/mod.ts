@@ -307,7 +307,7 @@ function addImageCommands(program: Command, io: Io, finish: Finish): void {
       const { buildServices } = await import("./build.ts");
       finish(await buildServices(services, options, io));
     });
-  // Compose ignores these too.
+  // Accepted for compatibility. Docker Compose ignores these flags too.
   for (const flag of ["--compress", "--force-rm", "--no-rm", "--parallel"]) {
     build.addOption(impliedOption(flag));
   }

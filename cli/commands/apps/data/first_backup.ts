@@ -11,8 +11,9 @@ const ONLY_OFFSITE =
   'and "hypercore backup offsite backup" starts one now';
 
 /**
- * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure
- * does not end before its data is protected either. Throws {@linkcode CommandError}.
+ * Backs up a deployed application, unless a restore point already contains these volumes. This way, a
+ * deployment that is retried after a failure also ends only once its data is backed up. Throws {@linkcode
+ * CommandError}.
  */
 export async function takeFirstBackup(
   volumes: readonly string[],
@@ -25,7 +26,8 @@ export async function takeFirstBackup(
     const exists = moments.some((moment) =>
       !moment.isLost && volumes.every((name) => moment.volumes.includes(name))
     );
-    // A deployment must be possible while the node with the backups is down.
+    // Skip the backup if a node is unreachable. That node may hold the backups, and deploying must still work
+    // while it is down.
     if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
   } catch (error) {
     const { message } = apiError(`Cannot back up "${application}"`, api, error);
@@ -33,7 +35,10 @@ export async function takeFirstBackup(
   }
 }
 
-/** Returns the volumes with data from this machine that nothing but backups protects. */
+/**
+ * Returns the volumes that were seeded with data from this machine and are protected only by backups, without
+ * mirrors.
+ */
 export async function volumesToBackUp(planned: Planned): Promise<string[]> {
   const { project: { application }, known, cover, move } = planned;
   const covered = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>

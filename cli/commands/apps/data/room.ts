@@ -1,21 +1,24 @@
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 
-/** A volume that a deployment is about to fill. Without `copies` it gets the cluster's default. */
+/** A volume that a deployment is about to seed. Without `copies`, the cluster's default applies. */
 export interface NewVolume {
   sizeBytes: number;
   copies?: number;
-  /** See `PlannedVolume.is_direct`. */
+  /** Whether the node copies the data from one of its own directories; see `PlannedVolume.is_direct`. */
   isDirect?: boolean;
 }
 
-/** The disk space that the copies of one deployment need together. */
+/** Checks that the nodes have enough disk space for all the new volumes of one deployment together. */
 export class Room {
   readonly #volumes = new Map<string, NewVolume[]>();
 
   constructor(private readonly api: Api) {}
 
-  /** Adds volumes of a node. Throws the error of the call if that node, or those of the mirrors, cannot take all that were added. */
+  /**
+   * Adds volumes planned for a node. Throws the agent's error if that node, or the nodes for the mirrors,
+   * lack the space for all volumes added so far.
+   */
   async require(
     node: string,
     { volumes: added, signal }: { volumes: readonly NewVolume[]; signal: AbortSignal },

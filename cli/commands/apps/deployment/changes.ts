@@ -2,95 +2,119 @@ import type { JsonValue } from "@bufbuild/protobuf";
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import type { ProjectOptions } from "../../../options/mod.ts";
 
-/** Where a deployment notes what must be undone even if its command dies. */
+/** Records the changes of a deployment, so that they can be undone even if the command dies. */
 export interface Journal {
   readonly changes: Changes;
-  /** Adds a change, and returns when it is on the disk. */
+  /** Records a change, and resolves once it is on disk. */
   add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void>;
-  /** Stores the changes. Throws `CommandError`. */
+  /** Writes the recorded changes to disk. Throws `CommandError`. */
   save(): Promise<void>;
 }
 
 /** What a deployment has changed, or is about to change. */
 export interface Changes {
-  /** The `CopyRequest`s that it has begun. */
+  /** The `CopyRequest`s that the deployment has begun, as JSON. */
   copies: JsonValue[];
-  /** Names of the images that it has brought from Docker. */
+  /** Names of the images that the deployment has imported from Docker. */
   images: string[];
-  /** For each project of Docker, the folders that its move covers. With `isRaised`, the move has blocked it, and an undo frees it. */
+  /**
+   * For each Docker project, the directories that the migration converts to managed directories. `isRaised`
+   * is set once Docker can no longer start the project. A rollback removes that block.
+   */
   covers: (Barrier & { paths: string[]; isRaised?: boolean })[];
   stoppedServices: StoppedServices[];
-  /** In the order in which they stop. */
+  /** The Docker projects that the deployment stops, in the order in which it stops them. */
   stoppedProjects: StoppedProject[];
-  /** Applications that replace those projects, in the order of their rollouts. */
+  /** The applications that replace the stopped Docker projects, in rollout order. */
   takeOvers: BegunTakeOver[];
-  /** Set while Compose creates containers for the way back. */
+  /**
+   * Docker blocks that are temporarily lifted, while Compose creates the containers for a migration back to
+   * Docker.
+   */
   liftedBarriers: Barrier[];
-  /** In the order in which Docker starts them. */
+  /** The migrations back to Docker, in the order in which Docker starts the projects. */
   departures: Departure[];
 }
 
-/** Services that ran before the command stopped them. */
+/** Services that were running before the command stopped them. */
 export interface StoppedServices {
   application: string;
   services: string[];
-  /** Set once no stop is under way. */
+  /** Set once the request to stop the services is no longer in progress. */
   isSettled?: boolean;
 }
 
-/** A way back to Docker that is about to remove its application. After that it is completed, and not undone. */
+/**
+ * A migration back to Docker that is about to remove its application from the cluster. Once the application
+ * is removed, recovery completes the migration instead of undoing it.
+ */
 export interface Departure {
   application: string;
-  /** Real path of the project. */
+  /** Path of the project directory, with symbolic links resolved. */
   folder: string;
-  /** The working directory and the variables with which Compose reads it. */
+  /** The working directory in which Docker Compose is run. `env` has its environment variables. */
   cwd: string;
   env: Record<string, string>;
-  /** The flags that select the project in Docker, and the keys of the services that run there. Version 0.4.0 stored neither. */
+  /**
+   * The flags that select the project in Docker. `services` has the keys of the services to run there.
+   * Journals of version 0.4.0 have neither field.
+   */
   selection?: ProjectOptions;
   services?: string[];
   /**
-   * Set if the project joins a network of another one that leaves. Compose stores the id of an external network in each container, and the
-   * network gets a new id when its block is lifted. So the start must replace the containers, which keeps their anonymous volumes.
+   * Whether starting the project in Docker must recreate its containers, which preserves their anonymous
+   * volumes. This is needed if the project joins a network of another migrating project: Compose stores an
+   * external network's id in each container, and the network gets a new id when its Docker block is lifted.
    */
   recreates?: boolean;
   destinations: Destination[];
-  /** Names of the volumes of its covered folders. */
+  /** Names of the volumes behind the project's managed directories. */
   released: string[];
-  /** Whether any service ran, and the names of those that the user had stopped. */
+  /** Whether any service was running. `idleServices` names the services that the user had stopped. */
   wasRunning: boolean;
   idleServices: string[];
-  /** Set once all destinations have their files, before Docker can write to them. */
+  /** Set once the files are in place at all destinations, before Docker can write to them. */
   isInstalled?: boolean;
 }
 
 export interface BegunTakeOver {
   application: string;
   volumes: VolumeSelection;
-  /** Whether a service has the node's network, where nothing keeps clients from it. */
+  /**
+   * Whether a service uses the host network, so that clients can reach it before the migration is complete.
+   */
   isExposed: boolean;
-  /** Set once an undo has found the application, and is about to remove it. */
+  /** Set once a rollback has found the application in the cluster and is about to remove it. */
   isDiscarded?: boolean;
 }
 
-/** What is blocked of a project in Docker: the names of its containers, which need not exist, and of its networks. */
+/**
+ * A Docker block: the container and network names that are occupied so that Docker cannot start a project.
+ * The containers need not exist.
+ */
 export interface Barrier {
   application: string;
   containers: string[];
   networks: string[];
 }
 
-/** How a project of Docker ran before it was stopped. */
+/** The state of a Docker project before the migration stopped it. */
 export interface StoppedProject {
-  /** The containers that ran, dependencies first. `isAwaited` means that others depend on its health. */
+  /**
+   * The containers that were running, in stages with dependencies first. `isAwaited` means that other
+   * containers wait until this one is healthy.
+   */
   stages: { id: string; name: string; isPaused: boolean; isAwaited: boolean }[][];
-  /** The restart policies that were changed. */
+  /** The container restart policies that the migration changed, with the old and new values. */
   policies: { id: string; before: string; after: string }[];
-  /** Ids of the containers that were last told to stop. */
+  /** Ids of the containers in the most recent stop request. */
   stopping: string[];
 }
 
-/** Volumes by their names, and by the ids of the slots whose images declare them. */
+/**
+ * A set of volumes. Named volumes are selected by name, and volumes that an image declares by the slot id of
+ * their replica.
+ */
 export interface VolumeSelection {
   names: string[];
   slots: string[];

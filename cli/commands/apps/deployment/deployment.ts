@@ -15,31 +15,42 @@ import type { NotePrinter } from "./notes.ts";
 
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOptions {
-  /** Set by the command `up`, which has the next five flags. */
+  /**
+   * Set for the `up` command. Only `up` has `--remove-orphans`, `--no-recreate`, `--scale`, `--wait` and
+   * `--wait-timeout`.
+   */
   isUp?: true;
   removeOrphans?: true;
   recreate?: boolean;
-  /** Numbers of replicas, with the names of their services. */
+  /** Pairs of service name and replica count, from `--scale`. */
   scale?: [string, number][];
   wait?: true;
-  /** Seconds. */
+  /** Value of `--wait-timeout`, in seconds. */
   waitTimeout?: number;
   deps?: boolean;
   build?: boolean;
   forceRecreate?: true;
   backup?: BackupFields;
   copies?: number;
-  /** False to start without Docker's data on purpose. */
+  /**
+   * Whether to migrate the project from Docker. False means deliberately starting without the data that is in
+   * Docker.
+   */
   fromDocker?: boolean;
-  /** Other projects of Docker that move too. */
+  /** Other Docker projects to migrate together with this one (`--with`). */
   with?: string[];
-  /** No flag: the services that Docker runs of such a project, whose profiles are active. */
+  /**
+   * Not a flag. For a project named by `--with`, the services that Docker is running; their profiles count as
+   * active.
+   */
   activeServices?: string[];
-  /** The explicit choice between real paths and copies. */
+  /**
+   * The user's explicit choice between bind mounts (`--in-place`) and copies of the files (`--no-in-place`).
+   */
   inPlace?: boolean;
-  /** No flag: the volumes that later projects of a move mount too. */
+  /** Not a flag. The volumes that later projects in the same migration also mount. */
   sharedVolumes?: readonly string[];
-  /** See `Application.trusts_tokens`. */
+  /** Value of `--trust-tokens`; see `Application.trusts_tokens`. */
   trustTokens?: boolean;
   mountData?: MountData[];
   excludeFolder?: string[];
@@ -51,51 +62,54 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
   json?: true;
 }
 
-/** What one run of `deploy` does for one project. */
+/** The state of one run of `deploy` for one project. */
 export interface Deployment {
-  /** Planning may still change its application. */
+  /** The project as read from the Compose files. The planning steps may modify its application. */
   project: ComposeApplication;
-  /** Names of the services that are deployed; none for all. */
+  /** Names of the services to deploy. Empty means all services. */
   services: string[];
-  /** See `DeployRequest.recreated`. */
+  /** Services to recreate even if unchanged; see `DeployRequest.recreated`. */
   recreated?: string[];
   options: DeployOptions;
-  /** What the cluster remembers of the application's folders. */
+  /** What the cluster has recorded about the application's directories and home node. */
   known: GetFoldersResponse;
-  /** Whether services get the real paths of the project: root deploys on a node, without `--no-in-place`. */
+  /**
+   * Whether services bind-mount the project's paths in place. True if root deploys on a node without
+   * `--no-in-place`.
+   */
   isAtHome: boolean;
-  /** Real paths to which the other projects of a move from Docker write. */
+  /** Host paths that the other projects in the same migration from Docker write to. */
   writtenByOthers?: readonly string[];
   isDryRun: boolean;
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;
   notes: NotePrinter;
-  /** Shared by all projects of the command. */
+  /** The undo journal, shared by all projects of the command. */
   journal: Journal;
   api: Api;
   io: Io;
 }
 
-/** What the mounts of a deployment or job depend on. */
+/** The parts of a `Deployment` that are needed to plan the mounts of a deployment or job. */
 export type Mounting = Omit<Deployment, "isDryRun" | "notes" | "journal">;
 
-/** What selects the files of a project. */
+/** The options and environment that select a project's Compose files. */
 export type ProjectSource = Pick<Deployment, "options" | "io">;
 
 export type DeployFields = Partial<
   Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">
 >;
 
-/** A folder of this machine with which a new volume is filled. */
+/** A local directory from which a new volume is seeded. */
 export interface CopiedFolder {
-  /** What the user calls it. */
+  /** The name of the directory in messages to the user. */
   readonly label: string;
-  /** Absolute, without symbolic links. */
+  /** Absolute path, without symbolic links. */
   readonly path: string;
   readonly volume: string;
   readonly sizeBytes: number;
   /** The replica whose image declares the volume. */
   readonly slot?: { id: string; service: Service };
-  /** Set if its files have the ids of a user namespace. */
+  /** The ID mappings, if the files are owned by the shifted IDs of a user namespace. */
   readonly idMaps?: IdMaps;
 }

@@ -9,21 +9,30 @@ export interface NotePrinterOptions {
   isVerbose?: boolean;
   /** File with the notes that the user has seen in earlier deployments. Without one, all notes are new. */
   memoryFile?: string;
-  /** See `Note.isForClusters`. */
+  /** Whether the cluster has a single node. Notes marked `isForClusters` are then omitted. */
   isOnlyNode?: boolean;
 }
 
-/** Prints the notes of one command to standard error, as their kinds demand, and counts those that it leaves for `--verbose`. */
+/**
+ * Prints the notes of one command to standard error. Depending on its kind, a note may be shown only with
+ * `--verbose`; the printer counts the notes that it omits.
+ */
 export class NotePrinter {
   readonly #options: NotePrinterOptions;
   /** JSON array with the digests of the notes that the last successful deployment has printed or counted. */
   readonly #before: string;
   readonly #all: Note[] = [];
-  /** Actions that the limit has left out. They stay new, so a later deployment prints them. */
+  /**
+   * Notes of the kind `action` that were omitted because of `MAX_ACTIONS`. They are not marked as seen, so a
+   * later deployment prints them.
+   */
   readonly #deferred = new Set<Note>();
   #printedActions = 0;
   readonly #endings: (() => Promise<void>)[] = [];
-  /** Numbers of the notes that were left out since the last summary. */
+  /**
+   * Counts of the notes omitted since the last summary. `answered` counts warnings that the user has seen
+   * before.
+   */
   #omitted = { answered: 0, actions: 0, details: 0 };
 
   constructor(options: NotePrinterOptions) {
@@ -31,7 +40,7 @@ export class NotePrinter {
     try {
       this.#before = options.memoryFile === undefined ? "[]" : options.io.readTextFile(options.memoryFile);
     } catch {
-      this.#before = "[]"; // all notes are new then
+      this.#before = "[]"; // without a readable file, all notes count as new
     }
   }
 
@@ -67,7 +76,7 @@ export class NotePrinter {
     for (const print of this.#endings.splice(0)) await print();
   }
 
-  /** Stores which notes the user has seen. If that fails, says so. */
+  /** Stores which notes the user has seen. Prints a warning if that fails. */
   async remember(): Promise<void> {
     const { io, memoryFile } = this.#options;
     const text = JSON.stringify([
@@ -99,7 +108,7 @@ export class NotePrinter {
 }
 
 function digestOf({ text }: Note): string {
-  // An edit further up in the file changes the line, but not the note. Nor does the age of a backup.
+  // Ignore the line and column, and the age of a backup, which can change while the note stays the same.
   return createHash("sha256").update(text.replace(/:\d+:\d+/, "").replace(/(?<=loses at most )\w+/, ""))
     .digest("hex");
 }

@@ -3,15 +3,18 @@ import { type Application, AppService, type Service } from "../../../../proto/ge
 import type { Api } from "../../../client/mod.ts";
 import type { BackupFields } from "../../../parse/backup.ts";
 
-/** What protects the data of the services that set nothing in `x-hypercore`. */
+/** The default mirroring and backup settings for services that set none in `x-hypercore`. */
 export interface Protection {
-  /** Number of copies of their volumes: 2 or 3, or zero without `--copies`. */
+  /** Number of copies of each volume: 2 or 3, or zero without `--copies`. */
   copies: number;
-  /** Whether their volumes are backed up. */
+  /** Whether the volumes are backed up. */
   hasBackup: boolean;
 }
 
-/** Returns the `--copies` and `--backup` that a deployment has in effect: those of its flags, or else those that the application has. */
+/**
+ * Returns the effective `--copies` and `--backup` settings of a deployment: the flags if given, or else the
+ * application's current settings.
+ */
 export async function protectionOf(
   { name, services }: Application,
   { options, api, action }: { options: { copies?: number; backup?: BackupFields }; api: Api; action: string },
@@ -26,17 +29,17 @@ export async function protectionOf(
   };
 }
 
-/** Returns the number of copies that a service's volumes get; 1 for plain ones. */
+/** Returns the number of copies that a service's volumes get; 1 if they are not mirrored. */
 export function copiesOf(service: Service, wanted: Protection): number {
   return (service.declaredCopies ?? service.template!.volumeCopies) || wanted.copies || 1;
 }
 
-/** Reports whether a service asks for copies or backups of its data. */
+/** Whether a service's data is mirrored or backed up. */
 export function isProtected(service: Service, wanted: Protection): boolean {
   return copiesOf(service, wanted) > 1 || wanted.hasBackup || service.template!.backup !== undefined;
 }
 
-/** Reports whether backups are all that protects a service's data. */
+/** Whether a service's data is backed up, but not mirrored. */
 export function hasOnlyBackups(service: Service, wanted: Protection): boolean {
   return isProtected(service, wanted) && copiesOf(service, wanted) === 1;
 }

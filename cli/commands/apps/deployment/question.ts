@@ -3,27 +3,33 @@ import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 
-/** A part of the one question that a deployment asks. */
+/** One section of the single confirmation prompt that a deployment shows. */
 export interface Paragraph {
-  /** Whole lines. Those that need consent begin with `!`. */
+  /** The section's text, in complete lines. Lines that need consent begin with `!`. */
   text: string;
   needsConsent: boolean;
-  /** Sentences that hold for many items or projects. Each is printed once, after all paragraphs. */
+  /** Sentences that apply to several items or projects. Each is printed only once, after all paragraphs. */
   general?: readonly string[];
-  /** Whether the consent holds for this deployment only. */
+  /** Whether the consent applies only to this deployment. */
   isOnce?: boolean;
-  /** Another way out than `--yes`, for the error without a terminal, such as "-p NAME selects the application". */
+  /**
+   * An alternative to `--yes`, suggested in the error if there is no terminal. For example, "-p NAME selects
+   * the application".
+   */
   alternative?: string;
 }
 
-/** Returns the lines of a plan. */
+/** Joins the paragraphs of a deployment plan into the text to print. */
 export function textOf(paragraphs: readonly Paragraph[]): string {
   const general = new Set(paragraphs.flatMap(({ general = [] }) => general));
   const markedFirst = [...general].sort((a, b) => Number(b.startsWith("!")) - Number(a.startsWith("!")));
   return paragraphs.map(({ text }) => text).join("") + formatLines(markedFirst);
 }
 
-/** Prints items, and asks despite `--yes`, unless it is a dry run. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
+/**
+ * Prints `text` and asks for confirmation, even with `--yes`. A dry run only prints. Throws {@linkcode
+ * CommandError} if the user declines, and {@linkcode UsageError} if there is no terminal.
+ */
 export async function insist(
   text: string,
   { reason, advice, action, isDryRun, io }: {

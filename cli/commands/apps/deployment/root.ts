@@ -2,18 +2,24 @@ import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { apiEndpoint, sshDestination, TOKEN_FILE } from "../../../client/mod.ts";
 import type { Deployment } from "./deployment.ts";
 
-/** Reports whether the command calls the running agent of this machine with the token in its data directory. */
+/**
+ * Whether the command runs as root on a node: it calls this machine's running agent, using the token from the
+ * agent's data directory.
+ */
 export function isRootOnNode({ options, io }: Pick<Deployment, "options" | "io">): boolean {
   if (options.token !== undefined || sshDestination(options) !== undefined) return false;
   if (!apiEndpoint(options, io).isLocal) return false;
   try {
     return hasOwnToken({ options, io });
   } catch {
-    return false; // only root can open it
+    return false; // only root can open the token file
   }
 }
 
-/** Returns undefined unless {@linkcode isRootOnNode}. */
+/**
+ * Returns root's access to this node's data directory for the application, or undefined unless {@linkcode
+ * isRootOnNode}.
+ */
 export function rootAccess(
   { project, options, io }: Pick<Deployment, "project" | "options" | "io">,
 ): RootAccess | undefined {
@@ -22,7 +28,10 @@ export function rootAccess(
     : undefined;
 }
 
-/** Reports whether the command calls the agent of this machine, whoever runs it. A tunnel to another machine has no data directory. */
+/**
+ * Whether the command calls the agent on this machine, as any user. A local tunnel to another machine does
+ * not count, because there is no data directory here.
+ */
 export function isOnNode({ options, io }: Pick<Deployment, "options" | "io">): boolean {
   if (sshDestination(options) !== undefined || !apiEndpoint(options, io).isLocal) return false;
   try {
@@ -32,7 +41,9 @@ export function isOnNode({ options, io }: Pick<Deployment, "options" | "io">): b
   }
 }
 
-/** Reports whether an agent runs with the token in the data directory. Throws if the user cannot open that. */
+/**
+ * Whether a running agent uses the token file in the data directory. Throws if the user cannot open the file.
+ */
 function hasOwnToken({ options, io }: Pick<Deployment, "options" | "io">): boolean {
   const path = `${options.dataDir}/${TOKEN_FILE}`;
   return io.readTextFile(path) !== "" && io.isLocked(path);

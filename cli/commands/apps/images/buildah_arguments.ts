@@ -21,7 +21,7 @@ export function buildahArguments(build: ImageBuild): { args: string[]; notes: No
       args.push(flag);
       continue;
     }
-    // The Compose specification requires that a builder ignores the caches that it does not support.
+    // The Compose specification requires builders to ignore the caches that they do not support.
     const cache = rest.shift()!;
     const repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);
@@ -40,7 +40,7 @@ export function buildahArguments(build: ImageBuild): { args: string[]; notes: No
 }
 
 function whyUncached(build: ImageBuild): string | undefined {
-  // A preprocessor can add anything to a file named *.in.
+  // Podman runs a Dockerfile named *.in through the C preprocessor, so its final content is unknown.
   const isPreprocessed = build.inputs?.some(({ role, argument }) =>
     role === "dockerfile" && argument!.endsWith(".in")
   );
@@ -49,7 +49,10 @@ function whyUncached(build: ImageBuild): string | undefined {
   return texts.some(hasBindMount) ? "its Dockerfile has" : undefined;
 }
 
-/** Reports whether a Dockerfile may have a bind mount. That is the default type, and a variable can stand for it. */
+/**
+ * Whether a Dockerfile may have a `RUN --mount` of the type bind. Every mount without another literal type
+ * counts, because bind is the default and the type can be a variable.
+ */
 function hasBindMount(dockerfile: string): boolean {
   const text = dockerfile.replace(/^[ \t]*#.*\r?\n/gm, "").replace(/[\\`][ \t]*\r?\n/g, "").replace(
     /["']/g,

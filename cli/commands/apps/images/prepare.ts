@@ -20,16 +20,19 @@ export interface Preparation extends DeployFields {
   interrupt: Interrupt;
   action: string;
   application: Application;
-  /** Names of the services that are deployed; none for all. */
+  /** Names of the services to deploy. Empty means all services. */
   services?: string[];
   copies?: number;
-  /** See `DeployRequest`. */
+  /** See `DeployRequest.pending_paths`. */
   pendingPaths?: string[];
   notes: NotePrinter;
   io: Io;
 }
 
-/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. See `DeployRequest.only_converts`. */
+/**
+ * Has the agent validate the application, and throws if it is rejected. Returns the planned node of each new
+ * volume, by volume name. For `onlyConverts`, see `DeployRequest.only_converts`.
+ */
 export async function validate(
   preparation: Preparation,
   { onlyConverts = false } = {},
@@ -96,7 +99,10 @@ const BUILDERS = ["docker", "podman", "buildah"];
 /** A program that builds images. */
 interface Builder {
   program: string;
-  /** Whether buildah does the work: also for podman, and for a `docker` that stands for podman. */
+  /**
+   * Whether the builder is based on buildah. Also true for podman, and for a `docker` command that is really
+   * podman.
+   */
   isBuildah: boolean;
 }
 
@@ -150,8 +156,9 @@ export async function buildImage(
   const child = new Deno.Command(program, {
     args: words,
     clearEnv: true,
-    // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
-    // all replicas. Without Docker's format, they ignore HEALTHCHECK and SHELL.
+    // These variables are for podman and buildah. Without the layer cache, each build would produce a new
+    // digest, so that each deployment would replace all replicas. Without Docker's image format, they ignore
+    // HEALTHCHECK and SHELL.
     env: { ...Object.fromEntries(inherited), BUILDAH_LAYERS: "true", BUILDAH_FORMAT: "docker" },
     stdin: dockerfile === undefined ? "null" : "piped",
     stdout: "piped",
@@ -178,8 +185,9 @@ export async function buildImage(
 }
 
 /**
- * Returns the start of a command line that can bind covered folders, as buildah does with its contexts. They are unbindable where Docker is
- * installed, and a mount namespace with private mounts lifts that for the command alone.
+ * Returns a command prefix that lets a builder bind-mount managed directories, as buildah does with build
+ * contexts. Managed directories are unbindable where Docker is installed. A mount namespace with private
+ * mounts lifts that restriction for the one command.
  */
 function bindableView(): string[] {
   const isNeeded = Deno.build.os === "linux" && Deno.uid() === 0 &&

@@ -1,6 +1,7 @@
 /**
- * The files of a journal. `NAME.json` exists while something may have to be undone. `NAME.log` has the output and stays; whoever acts on the
- * journal locks it.
+ * The files of a deployment's undo journal. `NAME.json` exists as long as something may have to be undone.
+ * `NAME.log` holds the command's output and is kept afterwards. A process must lock the log before it acts on
+ * the journal.
  */
 
 import { existsSync, readdirSync } from "node:fs";
@@ -8,7 +9,10 @@ import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import type { Changes } from "../deployment/changes.ts";
 
-/** Folder of the journals, in the agent's data directory for root on a node, and else in the user's state. */
+/**
+ * Name of the directory that holds the undo journals. For root on a node it is in the agent's data directory,
+ * and otherwise in the user's state directory.
+ */
 export const JOURNALS = "deployments";
 
 /** Content of `NAME.json`. */
@@ -16,18 +20,18 @@ export interface StoredJournal {
   applications: string[];
   /** How to reach the agent. */
   options: ClientOptions;
-  /** The environment variables that lead to Docker's engine. */
+  /** The environment variables needed to connect to the Docker engine. */
   env: Record<string, string>;
   changes: Changes;
 }
 
-/** Returns the paths of the journals in a folder that have not ended, without their extensions. */
+/** Returns the paths of the unfinished journals in a directory, without file extensions. */
 export function openJournals(folder: string): string[] {
   return (existsSync(folder) ? readdirSync(folder) : []).filter((name) => name.endsWith(".json"))
     .map((name) => `${folder}/${name.slice(0, -".json".length)}`);
 }
 
-/** Returns undefined if the journal has ended. */
+/** Reads an undo journal. Returns undefined if the journal is finished. */
 export function readJournal(path: string): StoredJournal | undefined {
   try {
     return JSON.parse(Deno.readTextFileSync(`${path}.json`));
@@ -36,14 +40,17 @@ export function readJournal(path: string): StoredJournal | undefined {
   }
 }
 
-/** Opens the log for appending, and waits for its lock, which ends with the file or the process. */
+/**
+ * Opens a journal's log for appending, and waits for an exclusive lock on it. The lock is released when the
+ * file is closed or the process exits.
+ */
 export async function lockLog(path: string): Promise<Deno.FsFile> {
   const log = await Deno.open(`${path}.log`, { create: true, append: true, mode: 0o600 });
   await log.lock(true);
   return log;
 }
 
-/** Starts the process that undoes a journal's changes if its deployment dies. */
+/** Starts the cleanup process, which undoes a journal's changes if the deploying command dies. */
 export async function startGuard(path: string, io: Io): Promise<void> {
   await io.startDetached?.(["node", "guard-deployment", path]);
 }

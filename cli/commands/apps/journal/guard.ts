@@ -1,4 +1,4 @@
-/** Ends the journals of deployments that have died. */
+/** The cleanup process, which undoes the journaled changes of a deployment whose command has died. */
 
 import { fromJson } from "@bufbuild/protobuf";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -15,20 +15,26 @@ import { lockLog, readJournal, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 import { undoChanges } from "./undo.ts";
 
-/** Time between two attempts of a guard, milliseconds, and their maximum number. */
+/** Delay between attempts of the cleanup process, in milliseconds, and the maximum number of attempts. */
 const [RETRY_MS, MAX_ATTEMPTS] = [5_000, 720];
 
-/** Runs `hypercore node guard-deployment PATH`: waits for the end of a deployment, and undoes what its journal still has. */
+/**
+ * Runs `hypercore node guard-deployment PATH`. Waits until the deploying command exits, and undoes any
+ * changes left in its journal.
+ */
 export async function guard(path: string, io: Io): Promise<number> {
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-    await settle(path, io).catch(() => {}); // the log has the reason
+    await settle(path, io).catch(() => {}); // the error has been written to the journal's log
     if (readJournal(path) === undefined) return exitCode.ok;
     await io.sleep(RETRY_MS, new AbortController().signal);
   }
   return exitCode.failed;
 }
 
-/** Makes one attempt like {@linkcode guard}, if the journal concerns this application. Throws {@linkcode CommandError} if that fails. */
+/**
+ * If the journal at `path` concerns this application, waits for its command to exit and tries once to undo
+ * the remaining changes. Throws {@linkcode CommandError} if that fails.
+ */
 export async function awaitJournal(
   path: string,
   { application, io }: { application: string; io: Io },
@@ -45,7 +51,8 @@ export async function awaitJournal(
     );
   };
   await settle(path, io).catch(fail);
-  // A migration that clients can reach already is left to its rollout, whose outcome decides what the next command must do.
+  // If clients can already reach a migrated application, wait for its rollout to finish. The outcome decides
+  // what the next command must do.
   while (readJournal(path)?.changes.takeOvers.length) {
     await io.sleep(RETRY_MS, new AbortController().signal);
     await settle(path, io).catch(fail);
@@ -92,7 +99,10 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
   await Deno.remove(`${path}.json`);
 }
 
-/** Reports whether the last rollout of a move is under way, and clients can reach it already. It is undone only if it fails. */
+/**
+ * Whether the last rollout of a migration from Docker is still running and already reachable by clients. Such
+ * a migration is undone only if the rollout fails.
+ */
 async function mayComplete({ takeOvers, covers }: Changes, api: Api): Promise<boolean> {
   if (takeOvers.length < covers.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
   return (await findApplication(api, takeOvers.at(-1)!.application))?.status === "rolling out";

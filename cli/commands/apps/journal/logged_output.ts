@@ -1,10 +1,13 @@
 import { stripVTControlCharacters } from "node:util";
 import type { Io } from "../../../io.ts";
 
-/** Output that can also go to a log. From then on nothing waits for the terminal, which may be gone or no longer read. */
+/**
+ * Command output that can also be written to a log file. Once logging starts, writes no longer wait for the
+ * terminal, which may be closed or stalled.
+ */
 export class LoggedOutput {
   readonly io: Io;
-  /** Resolves when the terminal has taken or refused all output so far. */
+  /** Resolves once all output so far has been written to the terminal, or has failed. */
   flushed = Promise.resolve();
   #log?: Pick<Deno.FsFile, "writeSync">;
 
@@ -31,7 +34,7 @@ export class LoggedOutput {
     try {
       this.#log?.writeSync(new TextEncoder().encode(stripVTControlCharacters(text)));
     } catch {
-      // A full disk must not keep anything from starting again.
+      // Ignore the error: a full disk must not prevent stopped services from being restarted.
     }
   }
 

@@ -1,6 +1,7 @@
 /**
- * Makes a deployment that stops something independent of its terminal and its process. It writes each change into a journal first (files.ts),
- * from which undo.ts reverses them. If it dies, another process does that (guard.ts). See docs/explanations/compose.md.
+ * Makes a deployment that stops services or containers safe against losing its terminal or process. Each
+ * change is first written to a journal (files.ts), from which undo.ts can reverse it. If the command dies, a
+ * cleanup process does the undo (guard.ts). See docs/explanations/compose.md.
  */
 
 import { resolve } from "node:path";
@@ -15,7 +16,7 @@ import type { Changes, Journal } from "../deployment/changes.ts";
 import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 
-/** The journal of one command. Until {@linkcode begin} it is only in memory. */
+/** The undo journal of one command. It is kept only in memory until {@linkcode begin} is called. */
 export class CommandJournal implements Journal, AsyncDisposable {
   readonly changes: Changes = {
     copies: [],
@@ -27,7 +28,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
     liftedBarriers: [],
     departures: [],
   };
-  /** All output of the command must pass through it. */
+  /** The command must write all its output through this object, so that the output is logged. */
   readonly output: LoggedOutput;
   readonly #folder: string | undefined;
   readonly #held = new DisposableStack();
@@ -40,14 +41,19 @@ export class CommandJournal implements Journal, AsyncDisposable {
     this.#folder = parent && resolve(parent, JOURNALS);
   }
 
-  /** Waits for earlier commands of this user that deploy an application, and undoes those that have died. Throws if it cannot. */
+  /**
+   * Waits for this user's earlier commands that are deploying the application, and undoes the changes of any
+   * that died. Throws if the undo fails.
+   */
   async awaitEarlier(application: string): Promise<void> {
     for (const path of this.#folder === undefined ? [] : openJournals(this.#folder)) {
       await (await import("./guard.ts")).awaitJournal(path, { application, io: this.output.io });
     }
   }
 
-  /** Stores the journal, and starts its guard. Throws {@linkcode CommandError} if it cannot. */
+  /**
+   * Writes the journal to disk, and starts the cleanup process. Throws {@linkcode CommandError} on failure.
+   */
   async begin(
     deployments: readonly Pick<Deployment, "project" | "options" | "action" | "io">[],
   ): Promise<void> {
@@ -94,7 +100,10 @@ export class CommandJournal implements Journal, AsyncDisposable {
     });
   }
 
-  /** Declares that nothing is left to undo. Without this call, the guard takes over after the disposal. */
+  /**
+   * Marks the journal as finished, with nothing left to undo. If the journal is disposed without this call,
+   * the cleanup process undoes the changes.
+   */
   async end(outcome: "succeeded" | "failed"): Promise<void> {
     if (this.#file === undefined) return;
     this.output.log(`the deployment has ${outcome}\n`);

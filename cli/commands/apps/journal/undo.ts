@@ -8,8 +8,11 @@ import { followRollout } from "../rollout/rollout.ts";
 import type { Journal, StoppedServices } from "../deployment/changes.ts";
 
 /**
- * Starts again what a deployment has stopped. Can be repeated, and throws `CommandError` if the agent or Docker does not answer. Returns
- * `serving` if clients can have reached what has moved in, which then stays, and `rolling out` if it is too early.
+ * Restarts what a deployment has stopped. Idempotent. Throws `CommandError` if the agent or Docker does not
+ * respond.
+ *
+ * Returns `serving` if clients may already have reached the migrated application, which is then kept. Returns
+ * `rolling out` if a rollout must finish before the undo can continue.
  */
 export async function undoChanges(
   journal: Pick<Journal, "changes" | "save">,
@@ -29,19 +32,24 @@ export async function undoChanges(
     if (!stopped.isSettled) {
       await awaitStop({ ...stopped, services }, undoing);
       stopped.isSettled = true;
-      await journal.save().catch(() => {}); // at worst, a further attempt stops them again
+      await journal.save().catch(() => {}); // at worst, a later attempt stops the services again
     }
     await startServices({ ...stopped, services }, undoing);
   }
   return "undone";
 }
 
-/** A stop goes on without its client, and a start would skip the replicas that still run. A second stop ends after the first. */
+/**
+ * Waits for a pending stop of the services, by sending a second stop request, which completes after the
+ * first. A stop continues after its client dies, and an early start would skip the replicas that are still
+ * running.
+ */
 async function awaitStop({ application, services }: StoppedServices, { api }: Undoing): Promise<void> {
   try {
     await Array.fromAsync(api.client(AppService).stop({ application, services }, { timeoutMs: 0 }));
   } catch (error) {
-    // What keeps a replica from stopping, such as an unreachable node, must not keep the others from starting.
+    // A replica that cannot be stopped, for example on an unreachable node, must not prevent the others from
+    // starting.
     if ([Code.Unavailable, Code.FailedPrecondition].includes(ConnectError.from(error).code)) return;
     api.failure(`Cannot stop the services of "${application}"`)(error);
   }

@@ -1,4 +1,6 @@
-/** The choice between the two kinds of deploy: with the real paths of a node, or with copies. */
+/**
+ * Chooses how a deployment provides the project's files: as bind mounts on a node (in place), or as copies.
+ */
 
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
@@ -6,9 +8,12 @@ import type { DeployOptions, Mounting } from "../deployment/deployment.ts";
 import { isOnNode, isRootOnNode } from "../deployment/root.ts";
 
 /**
- * Returns the kind of a deployment or job, and its options with a remembered `--no-in-place`. Throws {@linkcode UsageError} if `--in-place`
- * lacks root, or if the wrong kind is likely and would put data where nobody expects it: `sudo` may be forgotten, and a pipeline deletes
- * its checkout.
+ * Decides whether a deployment or job mounts the project's paths in place. Also returns the options, with a
+ * remembered `--no-in-place` applied.
+ *
+ * Throws {@linkcode UsageError} if `--in-place` is used without root. Also throws if the default is probably
+ * a mistake that would put data in an unexpected place: the user may have forgotten `sudo`, or a CI pipeline
+ * will delete its checkout.
  */
 export function chooseKind(
   command: Omit<Mounting, "isAtHome">,

@@ -1,4 +1,7 @@
-/** Reads the files of a path that a deployment copies. All paths are real ones. Symbolic links in a folder stay links, as they do in a bind mount. */
+/**
+ * Reads the files that a deployment copies. All paths must already be free of symbolic links. Links inside a
+ * directory are preserved, as in a bind mount.
+ */
 
 import { createHash } from "node:crypto";
 import { basename, join } from "node:path";
@@ -8,36 +11,41 @@ import { accessOf, type FileAccess } from "../../../compose/contents.ts";
 import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
 import { type OpenedPath, openPath } from "../../../compose/project_path.ts";
 
-/** Block size of tar archives, bytes. */
+/** Block size of tar archives, in bytes. */
 const BLOCK_BYTES = 512;
-/** Length of a name from which an entry needs an extended header, bytes. */
+/** Name length, in bytes, from which a tar entry needs an extended header. */
 const LONG_NAME_BYTES = 100;
-/** Files that only make Git keep an empty folder. */
+/** Placeholder files that exist only to make Git keep an empty directory. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore"];
 
-/** A file, folder or symbolic link. */
+/** A file, directory or symbolic link. */
 export interface Entry {
-  /** Its relative path in an archive. */
+  /** The entry's relative path in an archive. */
   name: string;
   path: string;
   stat: Deno.FileInfo;
   linkname?: string;
 }
 
-/** The copy of a path in a revision: a file's bytes, or the tar archive of a folder. */
+/**
+ * Content that is small enough to be stored in a revision: a file's bytes, or the tar archive of a directory.
+ */
 export interface SmallContent {
   data: Uint8Array;
   access: FileAccess;
   isDirectory: boolean;
 }
 
-/** Yields a path under `name`, and then all below it in a fixed order, without sockets and the like. Yields nothing if it is missing. */
+/**
+ * Yields `path` as an entry called `name`, and then all entries below it in a fixed order. Skips special
+ * files such as sockets. Yields nothing if the path is missing.
+ */
 export function* entriesAt(path: string, name = "."): Generator<Entry> {
   const stat = statAt(path);
   if (stat !== undefined) yield* walk({ name, path, stat });
 }
 
-/** Reports whether a path has a {@linkcode smallContent}. Stops reading at that limit. */
+/** Whether a path is small enough for {@linkcode smallContent}. Stops scanning once the limit is exceeded. */
 export function isSmall(path: string): boolean {
   const top = statAt(path);
   if (top !== undefined && !top.isDirectory) return top.isFile && top.size <= MAX_CONTENT_BYTES;
@@ -52,7 +60,10 @@ export function isSmall(path: string): boolean {
   return true;
 }
 
-/** Returns undefined if a path is too large. A missing one is an empty folder. The result does not depend on the files' times. */
+/**
+ * Reads a file, or archives a directory, for storing in a revision. Returns undefined if it is too large. A
+ * missing path counts as an empty directory. The result does not depend on file timestamps.
+ */
 export async function smallContent(path: string): Promise<SmallContent | undefined> {
   if (!isSmall(path)) return undefined;
   if (statAt(path)?.isFile) {
@@ -63,12 +74,17 @@ export async function smallContent(path: string): Promise<SmallContent | undefin
   return { data, access: { uid: 0, gid: 0, mode: 0o755 }, isDirectory: true };
 }
 
-/** Reports whether a path has more than a clone has of a folder that Git ignores. */
+/**
+ * Whether a path contains data, that is, anything but empty directories and placeholders such as `.gitkeep`.
+ */
 export function hasFiles(path: string): boolean {
   return entriesAt(path).some(isData);
 }
 
-/** Returns the SHA-256 of the names and contents at a path, in hexadecimal; empty unless it {@linkcode hasFiles}. */
+/**
+ * Returns the hexadecimal SHA-256 of the file names and contents at a path. Returns an empty string if
+ * {@linkcode hasFiles} is false.
+ */
 export async function digestOfFiles(path: string): Promise<string> {
   if (!hasFiles(path)) return "";
   const hash = createHash("sha256");
@@ -80,7 +96,7 @@ export async function digestOfFiles(path: string): Promise<string> {
   return hash.digest("hex");
 }
 
-/** Yields a reproducible tar archive. With `hasTimes`, files keep their times of modification. */
+/** Yields a reproducible tar archive. With `hasTimes`, files keep their modification times. */
 export function archiveOf(
   entries: IteratorObject<Entry>,
   { hasTimes }: { hasTimes: boolean },
@@ -107,10 +123,10 @@ interface TarEntry extends Partial<FileAccess> {
   data?: Iterable<Uint8Array> | AsyncIterable<Uint8Array>;
 }
 
-/** Yields a tar archive, and reads the entries only as fast as that is consumed. */
+/** Yields a tar archive. Reads the entries only as fast as the archive is consumed. */
 export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8Array> {
   // @ts-types="@types/tar-stream"
-  const { pack } = await import("tar-stream"); // imported on demand, because few applications send folders
+  const { pack } = await import("tar-stream"); // imported on demand, because few applications send directories
   const archive = pack();
   const write = async () => {
     for (const { data, mtime = new Date(0), ...header } of entries) {
@@ -138,7 +154,7 @@ function* walk(entry: Entry): Generator<Entry> {
   }
 }
 
-/** Returns undefined if nothing is at a path. */
+/** Returns the metadata of a path, or undefined if it does not exist. */
 function statAt(realPath: string): Deno.FileInfo | undefined {
   try {
     using opened = openPath({ realPath });

@@ -1,4 +1,8 @@
-/** Plans the paths of which services get copies: sent ones, which each deploy replaces whole, and filled ones. Nothing is ever merged. */
+/**
+ * Plans the mounts for which services get copies of local files. A `sent` copy is read-only, and each
+ * deployment replaces it entirely. A `filled` copy is a volume that is seeded once. Contents are never
+ * merged.
+ */
 
 import { basename, relative } from "node:path";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
@@ -24,14 +28,17 @@ import { nodePathOf } from "./path_reaches.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
 import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
 
-/** What a service gets instead of a bind mount. */
+/** The copy of local files that replaces one of a service's bind mounts. */
 export interface CopiedMount {
   readonly service: string;
   readonly target: string;
-  /** Absolute, without symbolic links. */
+  /** Absolute source path, without symbolic links. */
   readonly path: string;
   readonly mount?: Omit<MessageInitShape<typeof MountSchema>, "$typeName">;
-  /** With a `mount`, this is the first content of a file in that volume. */
+  /**
+   * Content stored in the revision. If `mount` is also set, this is the initial content of a file in that
+   * volume.
+   */
   readonly file?: ContentFile;
   readonly image?: SentImage;
   readonly filled?: FilledPath;
@@ -41,7 +48,7 @@ export interface CopiedMount {
 /** The result of {@linkcode planCopies}. */
 export interface CopyPlan {
   readonly mounts: readonly CopiedMount[];
-  /** All of the application, including the earlier ones. */
+  /** All file contents of the application, including the ones it had before this plan. */
   readonly contents: Content[];
 }
 
@@ -51,11 +58,14 @@ interface Planning {
   project: ComposeApplication;
   rows: readonly PathRow[];
   contents: Contents;
-  /** By path, since many services may mount one. */
+  /** Images already planned, by source path, because many services may mount the same path. */
   images: Map<string, SentImage>;
 }
 
-/** Reads the paths of the rows of the kinds `sent` and `filled`. Throws {@linkcode UsageError} for one that cannot be copied. */
+/**
+ * Plans copies for the rows of the kinds `sent` and `filled`, and reads their files. Throws {@linkcode
+ * UsageError} if a path cannot be copied.
+ */
 export async function planCopies(
   rows: readonly PathRow[],
   { project, action }: { project: ComposeApplication; action: string },
@@ -64,7 +74,8 @@ export async function planCopies(
   const contents = new Contents(application.name, application.contents);
   const planning = { project, rows, contents, images: new Map() };
   const mounts: CopiedMount[] = [];
-  // Writable files come first, because only the others can become images when the contents are at their limit.
+  // Writable files go first, because only read-only ones can fall back to images once the contents reach
+  // their size limit.
   for (const row of ["filled", "sent"].flatMap((kind) => rows.filter((each) => each.kind === kind))) {
     for (const mount of row.mounts) {
       const { service, target } = mount;
@@ -85,7 +96,7 @@ export async function planCopies(
   return { mounts, contents: contents.all };
 }
 
-/** Gives the services of a project their copies. */
+/** Replaces the bind mounts of the project's services with the planned copies. */
 export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
   const { application } = project;
   for (const service of application.services) service.template = withCopiedMounts(service, plan).template;
@@ -94,7 +105,10 @@ export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
   project.notes = [...project.notes, ...plan.mounts.flatMap(({ note }) => note ?? [])];
 }
 
-/** Returns what a deployment from elsewhere reaches: the project's paths are no folders of a node, but files that it reads here. */
+/**
+ * Returns the external accesses of a deployment that sends copies. The project's paths then count as local
+ * files that the CLI reads, and not as host directories of a node.
+ */
 export function reachesOfCopies(
   rows: readonly PathRow[],
   project: ComposeApplication,
@@ -119,7 +133,10 @@ export function reachesOfCopies(
   ];
 }
 
-/** Reads the small writable files of an application again, once the programs that write them have stopped. Throws an Error. */
+/**
+ * Re-reads the small writable files of an application, after the programs that write them have stopped.
+ * Throws if a file cannot be read.
+ */
 export function readFilledFilesAgain(application: Application, plan: CopyPlan): void {
   const files = application.services.flatMap(({ name: service, template }) =>
     template!.files.map((file) => ({ file, copy: entryFor({ service, target: file.target }, plan.mounts) }))
@@ -138,7 +155,7 @@ export function readFilledFilesAgain(application: Application, plan: CopyPlan): 
   application.contents = contents.all;
 }
 
-/** Returns a service that has its copies instead of their bind mounts. */
+/** Returns the service with its bind mounts replaced by the planned copies. */
 function withCopiedMounts(service: Service, plan: CopyPlan): Service {
   const template = service.template!;
   const own = plan.mounts.filter((each) => each.service === service.name);
@@ -163,7 +180,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
     throw new Error("it does not exist, and create_host_path is false");
   }
   if (row.kind === "sent") return await sentCopy({ row, mount }, planning);
-  // The outermost mounted folder is the volume, so that all services see what one writes.
+  // The outermost mounted directory becomes the volume, so that all services see each other's writes.
   const [outer] = rows.filter(({ kind, facts }) => kind === "filled" && isWithin(realPath, facts!.realPath))
     .sort((a, b) => a.facts!.realPath.length - b.facts!.realPath.length);
   const label = labelOf(outer, project);
@@ -201,7 +218,10 @@ async function sentCopy(
   };
 }
 
-/** A small file travels with each revision, and its node replaces it until a service has written it. A large one is like a folder. */
+/**
+ * Plans the volume for a writable file. A small file is sent with each revision, and the node keeps updating
+ * it until a service has written to it. A large file is seeded once, like a directory.
+ */
 async function filledFile(
   { target, ...filled }: FilledPath & { target: string },
   { contents }: Planning,

@@ -7,7 +7,10 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { type FilledPath, originOf } from "./filled.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
-/** Completes the list of the volumes that a deployment fills, after all else is planned. Returns what the user should know about it. */
+/**
+ * Completes the list of volumes that a deployment seeds. Call this after all other planning. Returns the part
+ * of the plan that says which incomplete copies will be deleted.
+ */
 export function planCopyRecord(
   unfilled: readonly FilledPath[],
   deployment: Deployment,
@@ -25,14 +28,15 @@ export function planCopyRecord(
   return { text: formatLines([...new Set(deleted)]), needsConsent: false };
 }
 
-/** Reports whether a deployment fills volumes, or gives up those of an interrupted move. */
+/** Whether a deployment seeds volumes, or discards the volumes of an interrupted migration from Docker. */
 export function hasCopies({ sources }: Application): boolean {
   return sources!.copies.length > 0 || sources!.abandonsMove;
 }
 
 /**
- * Tells the cluster which volumes are about to be filled, so that none is used if the command dies, and sets `MountSources.copy_id`. Keeps
- * other clients from copying until the result is disposed; undefined without such volumes.
+ * Tells the cluster which volumes are about to be seeded, so that a partial volume is never used if the
+ * command dies. Sets `MountSources.copy_id`. Returns a lock that keeps other clients from copying until it is
+ * disposed, or undefined if there is nothing to seed.
  */
 export async function beginCopy(
   application: Application,
@@ -45,13 +49,13 @@ export async function beginCopy(
   const signal = AbortSignal.any([held.signal, interrupt.signal]);
   const stream = api.client(AppService).beginCopy(request, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
   application.sources!.copyId = (await stream.next().catch(api.failure(action, interrupt))).value.copyId;
-  // If the stream breaks, the id still tells the agent whether another client has taken over.
+  // Ignore a broken stream. The agent can still tell from the copy id whether another client has taken over.
   stream.next().catch(() => {});
   await journal.add("copies", toJson(CopyRequestSchema, request));
   return lock.move();
 }
 
-/** Deletes the volumes of {@linkcode beginCopy}, unless a revision has got them. */
+/** Deletes the volumes announced by {@linkcode beginCopy}, unless a revision already uses them. */
 export async function cancelCopy(
   { name, sources }: Application,
   { api }: Pick<Deployment, "api">,
@@ -60,7 +64,7 @@ export async function cancelCopy(
     .catch(api.failure("Cannot delete the unused copies"));
 }
 
-/** Returns the copies that an interrupted deployment has begun. Their volumes count as missing. */
+/** Returns the volumes that an interrupted deployment began to seed. They are treated as missing. */
 export function incompleteCopies({ known }: Pick<Deployment, "known">): VolumeOrigin[] {
   return known.folders?.origins.filter(({ isIncomplete }) => isIncomplete) ?? [];
 }

@@ -1,4 +1,7 @@
-/** Asks the cluster and this machine what speaks for and against covering a project's folders. Changes nothing. */
+/**
+ * Gathers the facts, from the cluster and this machine, that decide which of a project's directories can
+ * become managed directories. Changes nothing.
+ */
 
 import { posix } from "node:path";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
@@ -16,25 +19,31 @@ import { excludedFolders, includedFolders } from "./exclusions.ts";
 import { type CoverFacts, foldersAround, type ForeignPath } from "./folders_to_cover.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** Matches the folders in which a machine, or one of its users, keeps the files of many programs. */
+/**
+ * Matches general-purpose directories, such as /srv or a home directory, that hold the files of many
+ * programs.
+ */
 const COMMON_FOLDER =
   /^\/(srv|opt|mnt|media|home|usr\/local|(root|home\/[^/]+)(\/\.(ssh|gnupg|config|cache|local|local\/share))?)$/;
 
-/** A deployment, with what only its command can tell. */
+/** A deployment, plus the extra inputs needed to choose its managed directories. */
 export interface CoverRequest extends Deployment {
   readonly wanted: Protection;
   /** Returns the paths that Docker's other projects and containers use on this machine. */
   readonly pathsInDocker: () => Promise<ForeignPath[]>;
 }
 
-/** A path of the called node that one of its workloads mounts. */
+/** A host path that a workload mounts on the node that the CLI is connected to. */
 export interface UsedPath extends ForeignPath {
   readonly application: string | undefined;
-  /** Undefined unless the workload is a replica. */
+  /** The workload's service. Undefined if the workload is not a service replica. */
   readonly service: string | undefined;
 }
 
-/** Returns the facts about these real paths of this machine. Throws `UsageError` for flags that cannot apply. */
+/**
+ * Returns the facts that decide whether these local paths become managed directories. Throws `UsageError` for
+ * flags that cannot be applied.
+ */
 export async function coverFacts(paths: readonly string[], request: CoverRequest): Promise<CoverFacts> {
   const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
   const asking = services.filter((each) => isProtected(each, wanted));
@@ -62,7 +71,8 @@ export async function coverFacts(paths: readonly string[], request: CoverRequest
     const obstacle = await machineObstacle(folder, request);
     if (obstacle !== undefined) obstacles.set(folder, obstacle);
   }
-  // Such a service stays on this node, and would keep all others here that share its volume.
+  // A service that mounts another application's path cannot leave this node, and would pin every service that
+  // shares its volume here too.
   const shared = [
     ...paths.filter((path) =>
       known.shared.some((each) => each.node === known.node && overlaps(each.path, path))
@@ -78,7 +88,7 @@ export async function coverFacts(paths: readonly string[], request: CoverRequest
   return { ...facts, obstacles, foreign: [...ofOthers, ...remote, ...await request.pathsInDocker()] };
 }
 
-/** Returns the bind mounts of the called node's workloads, also of stopped ones. */
+/** Returns the bind mounts of all workloads on the connected node, including stopped workloads. */
 export async function usedPaths({ known, api, action }: Deployment): Promise<UsedPath[]> {
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const workloads = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) =>

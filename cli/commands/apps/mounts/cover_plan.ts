@@ -1,4 +1,7 @@
-/** What a deployment does to cover folders. folders_to_cover.ts chooses them, and covering.ts acts. See docs/explanations/files.md. */
+/**
+ * Plans the conversion of directories to managed directories. folders_to_cover.ts chooses them, and
+ * covering.ts carries out the plan. See docs/explanations/files.md.
+ */
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
@@ -24,22 +27,25 @@ import { rememberedExclusions } from "./exclusions.ts";
 import { type CoverFacts, foldersAround, obstacleOf } from "./folders_to_cover.ts";
 import { planSharedVolumes } from "./shared_volumes.ts";
 
-/** The folders that a deployment covers. */
+/** A deployment's plan for converting directories to managed directories. */
 export interface CoverPlan {
-  /** Only the new ones. */
+  /** The directories to convert. Excludes directories that are already managed. */
   readonly folders: readonly CopiedFolder[];
-  /** See shared_volumes.ts. */
+  /** Volumes to mount on the host so that other applications can share them; see shared_volumes.ts. */
   readonly sharedVolumes: readonly { readonly path: string; readonly volume: string }[];
-  /** Names of the services that have the originals now. */
+  /** Names of the services that must be stopped because they still mount the old directories. */
   readonly stoppedServices: readonly string[];
-  /** See `AppFolders.excluded`. */
+  /** Paths that the user has excluded from becoming managed directories; see `AppFolders.excluded`. */
   readonly excluded: readonly string[];
   /** The working directory of the user's shell. */
   readonly shellFolder: string;
   readonly paragraph: Paragraph;
 }
 
-/** Names and measures the volumes for the folders that were chosen. Throws {@linkcode CommandError} if a job uses one. */
+/**
+ * Plans a volume, with a name and size, for each directory that will become managed. Throws {@linkcode
+ * CommandError} if a job is using one of the directories.
+ */
 export async function planCovering(
   paths: readonly string[],
   deployment: Deployment & { facts: CoverFacts },
@@ -47,7 +53,8 @@ export async function planCovering(
   const { project: { application }, action, io } = deployment;
   const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
     each.application === application.name && !belongsToNode(each.path) &&
-    // A service keeps a directory that was renamed, and the directory may be among these paths now.
+    // A missing source counts too: a service keeps its mount of a renamed directory, which may now be one of
+    // these paths.
     (commonFolder([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
   );
   const job = users.find(({ service }) => service === undefined);
@@ -66,7 +73,10 @@ export async function planCovering(
   return { ...plan, paragraph: paragraphOf(plan, deployment.facts) };
 }
 
-/** Makes the services mount the volumes of the covered folders, and tells the agent about the new ones. */
+/**
+ * Makes the services mount the volumes of the managed directories, and adds the new directories to the
+ * application for the agent.
+ */
 export function applyCovering(
   application: Application,
   { cover: { folders, excluded }, known }: Pick<Deployment, "known"> & { cover: CoverPlan },
@@ -85,7 +95,10 @@ export function applyCovering(
   }
 }
 
-/** Never takes the name of an existing volume, which has other files. */
+/**
+ * Gives each path a volume name and measures its size. Never reuses the name of an existing volume, which
+ * holds other files.
+ */
 async function withVolumes(paths: readonly string[], deployment: Deployment): Promise<CopiedFolder[]> {
   if (paths.length === 0) return [];
   const { project: { application }, api, action } = deployment;
@@ -152,7 +165,10 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
   };
 }
 
-/** Returns the top folder of the Git repository of which a folder is a part. Git does not look beyond a mount point. */
+/**
+ * Returns the root of the Git repository that contains this directory, unless the directory is a repository
+ * itself. This matters because Git does not search for a repository across a mount point.
+ */
 function repositoryAround(folder: string): string | undefined {
   if (existsSync(`${folder}/.git`)) return undefined;
   return foldersAround(dirname(folder), "/").findLast((each) => existsSync(`${each}/.git`));

@@ -9,7 +9,10 @@ import { type CoverFacts, obstacleOf } from "./folders_to_cover.ts";
 
 type Checked = Deployment & { facts: CoverFacts };
 
-/** Throws {@linkcode CommandError} if the user has asked to protect a folder that this command cannot cover. */
+/**
+ * Throws {@linkcode CommandError} if the user asked to mirror or back up a directory that this command cannot
+ * convert to a managed directory.
+ */
 export function requireCovers(rows: readonly PathRow[], deployment: Checked): void {
   const problem = [
     ...deployment.facts.included.map((folder) => inclusionProblem(folder, { ...deployment, rows })),
@@ -30,7 +33,10 @@ function inclusionProblem(
   return `--include-folder cannot convert ${folder} to a managed directory: ${reason}`;
 }
 
-/** Concerns the written paths of other machines. One that is in use counts only if this command has the flags. */
+/**
+ * Returns an error if a service with mirrors or backups would write to an unprotected host path on another
+ * machine. A path that is already in use is reported only if this command has `--copies` or `--backup`.
+ */
 function remoteProblem(row: PathRow, { facts, known, options }: Checked): string | undefined {
   const { kind, path, mounts } = row;
   if (kind !== "real" || row.facts !== undefined || belongsToNode(path)) return undefined;

@@ -4,77 +4,87 @@ import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type CoverFacts, foldersToCover } from "./folders_to_cover.ts";
 
-/** A service's mount of a path, as the Compose file has it. */
+/** A service's bind mount, as written in the Compose file. */
 export interface PathMount {
   readonly service: string;
   readonly target: string;
-  /** Absolute and normalized. It may contain symbolic links. */
+  /** The source path, absolute and normalized. It may contain symbolic links. */
   readonly path: string;
   readonly isReadOnly: boolean;
-  /** Whether the path is relative, or lies in the project's folder. Other paths are those of a node, wherever `up` runs. */
+  /**
+   * Whether the path is relative, or inside the project directory. Any other path refers to a node's file
+   * system, wherever `up` runs.
+   */
   readonly isOfProject: boolean;
   /**
-   * The nodes that the service asks for: `several` by `deploy.replicas` or `placement`, `each` as a global one, and `other` if a replica
-   * cannot run on the called node.
+   * The nodes that the service needs: `several` because of `deploy.replicas` or `placement`, `each` for a
+   * global service, and `other` if a replica cannot run on the connected node.
    */
   readonly nodes: "any" | "several" | "each" | "other";
-  /** Whether the service has several replicas, or one on each node. */
+  /** Whether the service has several replicas, or is global. */
   readonly isReplicated?: boolean;
-  /** Whether its runtime can mount no path of a node. */
+  /** Whether the service's runtime cannot bind-mount host paths, and so needs copies. */
   readonly takesOnlyCopies?: boolean;
 }
 
-/** What the machine on which `up` runs has at a path. */
+/** What exists at a path on the machine where `up` runs. */
 export interface PathFacts {
   /** The path without symbolic links. */
   readonly realPath: string;
-  /** Where the symbolic links on the way are. */
+  /** Locations of the symbolic links that were followed to resolve the path. */
   readonly links: readonly string[];
-  /** `other` is a socket, a device or a pipe, and `away` lies in a covered folder whose volume is on another node. */
+  /**
+   * The file type. `other` is a socket, device or pipe. `away` means that the path is in a managed directory
+   * whose volume is on another node.
+   */
   readonly type: "file" | "folder" | "absent" | "other" | "away";
-  /** Whether a revision can contain a copy that stands for it. */
+  /** Whether the path can be replaced with a small copy that is stored in the revision. */
   readonly isSmall: boolean;
 }
 
-/** All that {@linkcode decideMounts} depends on, besides the mounts. */
+/** The inputs of {@linkcode decideMounts}, other than the mounts. */
 export interface MountFacts {
   /** Whether root deploys on a node, without `--no-in-place`. */
   readonly isAtHome: boolean;
-  /** By `PathMount.path`. It lacks the paths that are not this machine's. */
+  /** Facts about each local path, by `PathMount.path`. Paths that refer to other machines are absent. */
   readonly paths: ReadonlyMap<string, PathFacts>;
-  /** Real paths of the folders that are covered. */
+  /** Paths of the existing managed directories, without symbolic links. */
   readonly covered: readonly string[];
-  /** Absent if the command covers no further folder. */
+  /** Inputs for choosing new managed directories. Absent if the command creates none. */
   readonly cover?: CoverFacts;
 }
 
-/** What becomes of a path. */
+/** The decision on how services get one mounted path. */
 export interface PathRow {
   /**
-   * - `real`: a bind mount of the node
-   * - `covered`: a path in a volume that is mounted at its folder's own path
-   * - `sent`: read-only content of the revision
-   * - `filled`: a volume that is filled once
+   * How the path is provided:
+   * - `real`: as a bind mount on the node
+   * - `covered`: as part of a managed directory
+   * - `sent`: as read-only content of the revision
+   * - `filled`: as a volume that is seeded once
    */
   readonly kind: "real" | "covered" | "sent" | "filled";
-  /** As in its mounts. */
+  /** The source path, as in `PathMount.path`. */
   readonly path: string;
-  /** Undefined if the path is not this machine's. */
+  /** What exists at the path. Undefined if the path refers to another machine. */
   readonly facts: PathFacts | undefined;
-  /** Whether no service writes at, in or around it. */
+  /** Whether no service writes to the path, to anything below it, or to a parent directory. */
   readonly isReadOnly: boolean;
-  /** The covered folder that it lies in, for the kind `covered`. */
+  /** The managed directory that contains the path. Set only for the kind `covered`. */
   readonly folder?: string;
-  /** Whether it is `real`, and services get the copy of the last deployment on other nodes. */
+  /**
+   * Whether this is a bind mount (`real`) with a fallback: on other nodes, services get the copy that was
+   * made at the last deployment.
+   */
   readonly hasCopy: boolean;
-  /** Why it is `real` although its services ask for copies or backups. */
+  /** Why the path stays a plain bind mount although its services request mirrors or backups. */
   readonly obstacle?: string;
   readonly mounts: readonly PathMount[];
 }
 
 /**
- * Returns one row for each path, in the order of the mounts. A path has a second row, of the kind `sent`, if only some of its services
- * get copies everywhere.
+ * Decides how each mounted path is provided. Returns one row per path, in the order of the mounts. A path has
+ * a second row, of the kind `sent`, if only some of its services always get copies.
  */
 export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): PathRow[] {
   const realPathOf = ({ path }: PathMount) => facts.paths.get(path)?.realPath ?? path;
@@ -93,7 +103,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     }
     if (!isOfProject) return undefined;
     if (isReadOnly(mount)) return "sent";
-    // Each replica of a global service gets a volume, unless that would leave a stale original.
+    // Each replica of a global service gets a volume, but only if the path does not exist. Otherwise a stale
+    // directory would be left behind.
     const isAbsent = (each: PathMount) =>
       each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
     return related(mount).every(isAbsent) ? "filled" : undefined;
@@ -127,7 +138,11 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
   });
 }
 
-/** A path is filled if a service writes in the outermost mounted path around it, which becomes one volume. */
+/**
+ * Chooses the kind of copy for a deployment that does not mount in place. If a service writes anywhere in the
+ * outermost mounted path that contains this one, that path becomes one seeded volume (`filled`). Otherwise
+ * the files are `sent`.
+ */
 function copyElsewhere(
   mount: PathMount,
   { local, facts }: { local: readonly PathMount[]; facts: MountFacts },
@@ -135,7 +150,8 @@ function copyElsewhere(
   const factsOf = ({ path }: PathMount) => facts.paths.get(path)!;
   const isIn = (inner: PathMount, outer: PathMount) =>
     isWithin(factsOf(inner).realPath, factsOf(outer).realPath);
-  // Such a file is a setting that lacks `:ro`, and a volume would keep all replicas on one node.
+  // Ignore small files mounted by replicated services. They are usually configuration that lacks `:ro`, and a
+  // volume would keep all replicas on one node.
   const others = local.filter((each) =>
     !(each.isReplicated && factsOf(each).type === "file" && factsOf(each).isSmall)
   );

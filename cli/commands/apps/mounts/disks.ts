@@ -1,4 +1,4 @@
-/** The disks of this machine on which folders are. */
+/** Finds out which local disks hold a deployment's directories, and how much space they use. */
 
 import { statfsSync } from "node:fs";
 import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
@@ -8,7 +8,10 @@ import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 
-/** Says which folders leave their disks, because volumes are in the data directory. Returns undefined if none does. */
+/**
+ * Returns the part of the plan that lists directories whose data will move to another disk, because volumes
+ * are stored in the agent's data directory. Returns undefined if there are none.
+ */
 export function diskChangeParagraph(
   folders: readonly CopiedFolder[],
   deployment: Pick<Deployment, "options" | "io">,
@@ -40,7 +43,7 @@ function withRoom(mountPoint: string): string {
   return `${mountPoint} (${formatBytes(bavail * bsize)} free)`;
 }
 
-/** Returns the disk space that a folder or file of this machine takes, bytes; zero if it is missing. */
+/** Returns the disk usage of a local file or directory, in bytes; zero if it is missing. */
 export async function diskUsage(path: string): Promise<number> {
   // Files that disappear meanwhile make du fail, but it still prints the sum.
   const du = new Deno.Command("du", { args: ["--summarize", "--block-size=1", "--", path], stderr: "null" });

@@ -9,7 +9,10 @@ import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { bindsOf } from "./binds.ts";
 
-/** Returns the paths that are never covered. Throws {@linkcode UsageError} for one that nothing uses, or that is covered already. */
+/**
+ * Returns the paths that must not become managed directories. Throws {@linkcode UsageError} for a path that
+ * nothing uses, or that is already managed.
+ */
 export function excludedFolders(deployment: Mounting): string[] {
   const { project, known, options } = deployment;
   const binds = bindsOf(project.application.services);
@@ -30,19 +33,25 @@ export function excludedFolders(deployment: Mounting): string[] {
       throw refuse("overlaps neither the project nor a path that a service mounts");
     }
   }
-  // Several nodes write to these, as to a network file system.
+  // Also exclude `shared_folders`, to which several nodes write, as on a network file system.
   const shared = binds.filter(({ mount }) => mount.pinned === false).map(({ path }) => path);
   return [...new Set([...rememberedExclusions(deployment), ...declared, ...resolved(shared, deployment)])];
 }
 
-/** Returns the paths of `--exclude-folder`, also of earlier deployments, that no `--include-folder` has taken back. */
+/**
+ * Returns the paths given with `--exclude-folder` in this or an earlier deployment, except for any that
+ * `--include-folder` overrides.
+ */
 export function rememberedExclusions(deployment: Mounting): string[] {
   const { known, options } = deployment;
   const all = new Set([...known.folders?.excluded ?? [], ...resolved(options.excludeFolder, deployment)]);
   return [...all.difference(new Set(includedFolders(deployment)))];
 }
 
-/** Returns the paths of `--include-folder`. A folder stays covered, so they need not be remembered. */
+/**
+ * Returns the paths given with `--include-folder`. They need not be remembered, because a managed directory
+ * stays managed.
+ */
 export function includedFolders(deployment: Mounting): string[] {
   return resolved(deployment.options.includeFolder, deployment);
 }

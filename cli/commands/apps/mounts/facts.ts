@@ -20,7 +20,7 @@ import type { PathFacts, PathMount } from "./decide.ts";
 import { excludedFolders, includedFolders } from "./exclusions.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** Returns the bind mounts of a project as it was read. */
+/** Returns the bind mounts of a project, as declared in the Compose files. */
 export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "known">): PathMount[] {
   const asDeclared = (service: Service) =>
     project.unscaled?.find(({ name }) => name === service.name) ?? service;
@@ -36,7 +36,10 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
   }));
 }
 
-/** Returns what this machine has at those paths that mean its files. Throws {@linkcode CommandError} for one that cannot be resolved. */
+/**
+ * Inspects the mounted paths that refer to files on this machine. Throws {@linkcode CommandError} if a path
+ * cannot be resolved.
+ */
 export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
   const { project, isAtHome, action } = mounting;
   const binds = bindsOf(project.application.services);
@@ -60,7 +63,10 @@ export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): M
   return facts;
 }
 
-/** Reports whether a service may look for a path on the called node: it neither names another one, nor has used the path only on others. */
+/**
+ * Whether a bind mount may refer to the connected node. False if the service is constrained to another node,
+ * or has so far used the path only on other nodes.
+ */
 export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): boolean {
   const named = namedNode(service.template!);
   if (named !== undefined) return [known.node, known.nodeId].includes(named);
@@ -68,14 +74,17 @@ export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): bo
   return service.isGlobal || used.length === 0 || used.some(({ node }) => node === known.node);
 }
 
-/** Reports whether a path outside the project means the files of the called node, and not those of whichever node runs the service. */
+/**
+ * Whether a path outside the project refers specifically to the connected node's files, rather than to
+ * whichever node runs the service.
+ */
 function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
   const { known } = mounting;
   const { service, service: { template }, mount, path } = bind;
   const real = realPath(path);
   const covered = [...known.folders?.volumes.map(({ path }) => path) ?? [], ...includedFolders(mounting)];
   if (covered.some((folder) => isWithin(real, folder))) return true;
-  // What is only read in a folder of `node allow` may be provided on several nodes.
+  // A read-only path in a directory opened with `node allow` may exist on several nodes.
   if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
   if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
   return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service.template!));
@@ -89,7 +98,7 @@ function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMou
   return service.replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
 }
 
-/** `mounts` are those of one path. */
+/** Inspects a local path for an in-place deployment. All `mounts` must have the same source path. */
 function inspect(
   mounts: readonly PathMount[],
   mounting: Mounting & { excluded: readonly string[] },
@@ -102,7 +111,7 @@ function inspect(
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
 
-/** Returns what a deployment from elsewhere needs to know about a path of the project. */
+/** Inspects a project path for a deployment that sends copies instead of mounting in place. */
 export function inspectElsewhere(path: string, mounting: Pick<Mounting, "project">): PathFacts {
   const { realPath, links } = resolvePath(path);
   const type = typeOf(realPath, mounting);
@@ -119,7 +128,10 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
   }
 }
 
-/** Reports whether another application, profile or file writes at, in or around a path of the home, so that a copy would soon be stale. */
+/**
+ * Whether another application, profile or Compose file writes to this path, below it or to a parent
+ * directory. A copy would then soon be stale.
+ */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
   const { known, writtenByOthers = [] } = mounting;
   return commonFolder([path], [...writtenByOthers, ...writtenByKept(mounting)]) !== undefined || [
@@ -128,7 +140,10 @@ function isWrittenByOthers(path: string, mounting: Mounting): boolean {
   ].some((each) => overlaps(each.path, path));
 }
 
-/** Returns the real paths that are written by those orphans and services of inactive profiles which stay deployed. */
+/**
+ * Returns the host paths written by services that stay deployed without being part of this deployment:
+ * orphans, and services of inactive profiles.
+ */
 function writtenByKept({ project: { application, inactiveServices }, known, services }: Mounting): string[] {
   const { merge } = application;
   const stays = (name: string) =>
@@ -138,7 +153,10 @@ function writtenByKept({ project: { application, inactiveServices }, known, serv
   return kept.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, known.folders!) ?? []);
 }
 
-/** An empty folder gets its files later, or is the mount point of a disk, so no copy can stand for it. */
+/**
+ * Whether a directory is not empty. An empty directory must not be replaced with a copy, because it either
+ * gets its files later or is the mount point of a disk.
+ */
 function hasEntries(folder: string): boolean {
   return entriesAt(folder).drop(1).some(() => true);
 }
