@@ -26,15 +26,19 @@ function isAwaited({ target }: Situation, { name, condition }: { name: string; c
   );
 }
 
-/** Reports whether a service takes over from none that serves, not even from one with another name. */
+/**
+ * Returns whether a service is purely new: it replaces neither a serving service of the same name, nor one
+ * that the revision removes (a possible rename).
+ */
 function replacesNothing({ target, rollout }: Situation, name: string): boolean {
   const names = new Set(target.services.map(({ service }) => service!.name));
   return rollout.servingServices.every((each) => each !== name && names.has(each));
 }
 
 /**
- * Reports whether the new replicas of a service serve even if their health check fails: nothing acts on its result, and there is no
- * version for which it has passed. See docs/explanations/applications.md.
+ * Returns whether the new replicas of a service may serve even if their health check fails. This is the case
+ * if nothing acts on the check's result, and no version of the service has ever passed the check. See
+ * docs/explanations/applications.md.
  */
 export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
   return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&
@@ -42,8 +46,9 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
 }
 
 /**
- * Reports whether a replica is ready: it has completed, or it is healthy. If it has no health check or an optional one has failed, it
- * must have run for {@linkcode MIN_UPTIME_MS} or {@linkcode FIRST_UPTIME_MS}.
+ * Returns whether a replica is ready: it has completed, or it is healthy. A replica with no health check, or
+ * with a failed optional one, is ready after running for {@linkcode MIN_UPTIME_MS} or {@linkcode
+ * FIRST_UPTIME_MS}.
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { instances, memory, nowMs, rollout } = situation;
@@ -65,7 +70,10 @@ export function isReady(situation: Situation, { id, release }: DesiredReplica): 
   return memory.isUpFor(instance, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
 }
 
-/** A later revision can add a service that waits for a check that was optional. */
+/**
+ * Returns whether a replica's health check is still optional. It stops being optional if a later revision
+ * adds a service that waits for the replica to be healthy.
+ */
 function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
   return servesUnchecked(workload) &&
     !isAwaited(situation, { name: workload.sourceRequest!.replica!.service, condition: "healthy" });
@@ -85,7 +93,10 @@ export function hasCompleted({ rollout, instances }: Situation, id: string): boo
   return rollout.completedIds.includes(id) || instances.get(id)?.workload.status === "completed";
 }
 
-/** Reports whether a replica has ended in a way that lets the rollout go on without it. */
+/**
+ * Returns whether the rollout can continue without a replica, because the replica has completed, or has
+ * failed and belongs to an optional service.
+ */
 export function isOver(situation: Situation, { id, release }: DesiredReplica): boolean {
   const isOptional = situation.target.optionalServices.includes(release.service!.name);
   return hasCompleted(situation, id) ||
@@ -96,8 +107,8 @@ export function isOver(situation: Situation, { id, release }: DesiredReplica): b
 export interface Wait {
   reason: string;
   /**
-   * Whether the rollout fails if this wait takes too long: only if the dependency is an old replica. A new one has its own time
-   * limit, and a job has none unless it has failed.
+   * Whether the rollout fails if this wait takes too long. True only if the dependency is an old replica: a
+   * new replica has its own time limit, and a job has no limit unless it has failed.
    */
   hasLimit: boolean;
 }
@@ -153,14 +164,17 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
     !mayCreateData(situation, replica)
   ) return `it is unhealthy: ${healthReason}`;
   if (isJob(situation, service!.name)) return undefined;
-  // The limit begins with the container's start, because its image can be large.
+  // The time limit starts only when the container starts, because pulling a large image can take long.
   if (instance.isLive && instance.workload.startedAtMs === 0n) return undefined;
   const limitMs = READY_MS + (instance.workload.sourceRequest?.health?.startPeriodMs ?? 0);
   if (!memory.hasHeld(`unready ${id}`, limitMs, nowMs)) return undefined;
   return `it is not ready after ${limitMs / 60_000} minutes`;
 }
 
-/** Returns why a rollout no longer waits for a new replica on an unreachable node to return or be rescheduled; otherwise undefined. */
+/**
+ * Returns a failure reason if a new replica's node has been unreachable for too long, without the replica
+ * being rescheduled. Otherwise returns undefined.
+ */
 export function lossOf(situation: Situation, { id }: DesiredReplica): string | undefined {
   const { instances, memory, nowMs } = situation;
   const instance = instances.get(id);
@@ -179,7 +193,7 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
     const workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
-      // Without a health check that passes, it can count as ready before it accepts connections.
+      // Without a passing health check, the other service can count as ready before it accepts connections.
       return mayCreateData(situation, replica) ||
         (!rollout.servingIds.includes(id) && !memory.isUpFor(instance!, MIN_UPTIME_MS, nowMs));
     }
@@ -189,8 +203,8 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
 }
 
 /**
- * Reports whether a replica may be creating the first data of its service. During this time, a database accepts no connections, and
- * stopping it would leave incomplete data.
+ * Returns whether a replica may still be initializing the data of a new service. During this time, a database
+ * accepts no connections, and stopping it would leave incomplete data.
  */
 function mayCreateData(
   { instances, memory, nowMs, rollout }: Situation,
@@ -203,7 +217,7 @@ function mayCreateData(
     !memory.isUpFor(instance, INITIAL_DATA_MS, nowMs);
 }
 
-/** Returns how the last run of a replica has ended, as a clause. */
+/** Describes how a replica last exited, as a clause for an error message. */
 export function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
   if (exitReason !== "") return exitReason;
   // A workload with exit code 0 is restarted only with the restart policy "always".

@@ -21,19 +21,26 @@ export interface ReleaseOptions {
   isUsable: (id: string) => boolean;
   /** Reports whether all replicas of a service must be replaced, even if the service is unchanged. */
   isRenewed?: (service: string) => boolean;
-  /** Reports whether a replica that has ended runs again. It gets a successor, but its dependents with `restart` do not. */
+  /**
+   * Returns whether a replica that has exited should run again. It is replaced, but services that depend on
+   * it with `restart: true` are not.
+   */
   isRerun?: (id: string) => boolean;
-  /** Reports whether a service keeps its `ServiceRelease.outdated` replicas; none does by default. */
+  /**
+   * Returns whether a service keeps the replicas that still run an older version (`ServiceRelease.outdated`).
+   * Defaults to false.
+   */
   keepsOutdated?: (service: string) => boolean;
   /** Returns a new workload id. */
   newId: () => string;
-  /** The nodes for global services; none by default. */
+  /** The live nodes on which global services can run. Defaults to none. */
   liveNodes?: readonly LiveNode[];
 }
 
 /**
- * Assigns workload ids to the replicas of a new revision. A service whose template is unchanged keeps its existing replicas, even
- * if it is scaled. Replicas that join the network of another are replaced and stopped with it.
+ * Assigns workload ids to the replicas of a new revision. A service whose template is unchanged keeps its
+ * existing replicas, even if it is scaled. A replica that joins another replica's network namespace is
+ * replaced and stopped together with that replica.
  */
 export function releasesOf(services: readonly Service[], options: ReleaseOptions): ServiceRelease[] {
   const renewed = new Set<string>();
@@ -82,9 +89,12 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
 }
 
 /**
- * Returns the services of a failed first deploy whose replicas continue to run until the next one, which can reuse them: those with
- * data, also in volumes that only their image declares. Databases that are stopped while they create their data often never start
- * again. Empty once a revision serves, because a failed update leaves a partial revision instead.
+ * Returns the services of a failed first deploy that keep running until the next deploy, which can reuse
+ * their replicas. These are the services with data, including volumes that only the image declares. They are
+ * kept because a database that is stopped while initializing its data often never starts again.
+ *
+ * Returns an empty list once a revision is serving, because a failed update leaves a partial revision
+ * instead.
  */
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },
@@ -102,8 +112,8 @@ export function survivorsOf(
 }
 
 /**
- * Reports whether a release starts something that the `earlier` ones do not: at once, or as a global service on nodes that join
- * later.
+ * Returns whether a release starts replicas that the `earlier` releases do not, either immediately or, for a
+ * global service, on nodes that join later.
  */
 export function startsReplicas(
   { service, replicaIds }: ServiceRelease,
@@ -115,14 +125,20 @@ export function startsReplicas(
     !same.some((each) => !each.service!.isDisabled && isSameTemplate(each.service!, service!));
 }
 
-/** Reports whether a release has a template that the `earlier` ones lack. Even if its service is disabled, a later `scale` would start it. */
+/**
+ * Returns whether a release's template differs from those of all `earlier` releases of the service. A
+ * disabled service counts too, because a later `scale` would start it.
+ */
 export function changesTemplate({ service }: ServiceRelease, earlier: readonly ServiceRelease[]): boolean {
   return !earlier.some((each) =>
     each.service!.name === service!.name && isSameTemplate(each.service!, service!)
   );
 }
 
-/** Returns the number of replicas that a service should have; for a global one, on each node. */
+/**
+ * Returns the number of replicas that a service should have. For a global service, this is the number per
+ * node.
+ */
 export function replicaCount({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
   return isDisabled ? 0 : replicas || 1;
 }
@@ -147,7 +163,7 @@ export function inOrder(services: readonly Service[]): Service[] {
   return [...ordered];
 }
 
-/** Groups services so that each depends only on those of earlier groups. */
+/** Groups services into stages, so that each service depends only on services in earlier stages. */
 export function inStages(services: readonly Service[]): Service[][] {
   const stages: Service[][] = [];
   for (const service of inOrder(services)) {
@@ -157,13 +173,13 @@ export function inStages(services: readonly Service[]): Service[][] {
   return stages;
 }
 
-/** Returns the names of these services, and of all that they depend on. */
+/** Returns the given service names plus the names of all their direct and indirect dependencies. */
 export function withDependencies(services: readonly Service[], names: readonly string[]): string[] {
   const needed = names.flatMap((name) => allDependencies(services, name)).map(({ service }) => service);
   return [...new Set([...names, ...needed.filter((name) => services.some((each) => each.name === name))])];
 }
 
-/** Returns the dependencies of the service `name`, followed by theirs, and so on. */
+/** Returns all direct and indirect dependencies of the service `name`, in breadth-first order. */
 export function allDependencies(services: readonly Service[], name: string): Dependency[] {
   const names = new Set([name]);
   const found: Dependency[] = [];
@@ -178,8 +194,9 @@ export function allDependencies(services: readonly Service[], name: string): Dep
 }
 
 /**
- * Reports whether two versions of a service have the same template, so that the replicas can be kept. If `after` has no image
- * digest, the digest of `before` is assumed. Backup settings are changed while the replicas run.
+ * Returns whether two versions of a service have the same template, so that the replicas can be kept. If
+ * `after` has no image digest, the digest of `before` is assumed. Backup settings are ignored, because they
+ * can change while the replicas run.
  */
 export function isSameTemplate(before: Service, after: Service): boolean {
   const known = before.template!;

@@ -1,4 +1,7 @@
-/** The order in which `restart` takes replicas, and when it goes on. See docs/explanations/applications.md. */
+/**
+ * Decides in which order `restart` restarts replicas, and when it may continue with the next. See
+ * docs/explanations/applications.md.
+ */
 
 import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/instances.ts";
@@ -10,26 +13,30 @@ import { inOrder, inStages } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas } from "./situation.ts";
 import type { Observed } from "./troubles.ts";
 
-/** A step of a restart. Each begins when the one before has ended. */
+/** A step of a restart. The steps run one after another. */
 export type RestartStep =
-  /** Runs replicas again that have completed or failed. They get new containers, because a workload's end is permanent. */
+  /**
+   * Reruns replicas that have completed or failed. They get new containers, because a workload that has
+   * finished can never start again.
+   */
   | { kind: "rerun"; ids: string[] }
   /**
-   * `begin` restarts a replica, `wait` waits until it is ready, and `restart` does both. `takesOver` is set if it must then stand in for
-   * one that is restarted later.
+   * `begin` restarts a replica, `wait` waits until it is ready, and `restart` does both. `takesOver` is set
+   * if the replica must then handle the requests of another replica that is restarted later.
    */
   | { kind: "begin" | "wait" | "restart"; replica: DesiredReplica; takesOver?: boolean };
 
 export interface RestartRequest extends Observed {
   /** Names of the services to restart; empty for all. */
   services: readonly string[];
-  /** Returns the ids of the replicas in the other members of a replica's stateful set. */
+  /** Returns the ids of the replicas that belong to the other members of a replica's stateful set. */
   otherMembers(replica: DesiredReplica): readonly string[];
 }
 
 /**
- * Returns the steps that restart services, each after its dependencies. A replica that serves stops only once the other replicas of its
- * service or stateful set do. Those that are down do not wait for each other, because they may need each other to get healthy.
+ * Returns the steps that restart services, each after its dependencies. A serving replica is stopped only
+ * while the other replicas of its service or stateful set are serving. Replicas that are down do not wait for
+ * each other, because they may need each other to become healthy.
  */
 export function restartSteps(releases: readonly ServiceRelease[], request: RestartRequest): RestartStep[] {
   const { instances, completedIds } = request;
@@ -87,15 +94,18 @@ export function absenceOf(instance: ListedInstance | undefined): string | undefi
 export class RestartWatch {
   readonly #options: { generation: bigint; takesOver?: boolean; beganMs: number };
   #firstRestarts: number | undefined;
-  /** The run that serves, and since when. */
+  /** The generation of the replica that is serving, and since when it has been serving. */
   #serving: { generation: bigint; sinceMs: number } | undefined;
 
-  /** `generation` is that of the run before the restart. */
+  /** `generation` is the replica's generation before the restart. */
   constructor(options: { generation: bigint; takesOver?: boolean; beganMs: number }) {
     this.#options = options;
   }
 
-  /** Returns the problem if the replica has failed, an empty object once it is ready, and undefined until then. */
+  /**
+   * Returns `{ problem }` if the replica has failed, `{}` once it is ready, and undefined while it is still
+   * starting.
+   */
   observe(instance: ListedInstance | undefined, nowMs: number): { problem?: string } | undefined {
     if (!instance?.isLive) return { problem: absenceOf(instance) };
     const { workload } = instance;
@@ -119,13 +129,17 @@ export class RestartWatch {
     }
     if (this.#serving?.generation !== generation) this.#serving = { generation, sinceMs: nowMs };
     const isChecked = health !== "" && isHealthy(workload);
-    // Before a healthy replica takes over, the other nodes need a moment to route to it again.
+    // If a healthy replica must take over another's requests, wait briefly so that the other nodes can route
+    // to it again.
     const [aloneMs, takeoverMs] = isChecked ? [0, FIRST_UPTIME_MS] : [FIRST_UPTIME_MS, MIN_UPTIME_MS];
     return nowMs - this.#serving.sinceMs >= (this.#options.takesOver ? takeoverMs : aloneMs) ? {} : undefined;
   }
 }
 
-/** Returns the named services, or all for no names, and those that follow them by `depends_on` with `restart: true`. */
+/**
+ * Returns the named services (all if `named` is empty), plus the services that depend on them through
+ * `depends_on` with `restart: true`.
+ */
 function withDependents(services: readonly Service[], named: readonly string[]): Set<string> {
   const names = new Set(named);
   for (const { name, dependsOn } of inOrder(services)) {

@@ -1,18 +1,24 @@
-/** Which revisions and file contents of an application are kept: normally, and while the record store lacks room. */
+/**
+ * Decides which revisions and file contents of an application are kept, both normally and when the record
+ * store is short of space.
+ */
 
 import type { Amount, QuotaLevel } from "../../../cluster/records/core/quotas.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { MAX_REVISIONS, ORPHAN_MS } from "./limits.ts";
 
-/** The quotas in which old revisions can make room. */
+/** The record quotas in which deleting old revisions frees space. */
 export const EVICTED_QUOTAS = ["revisions", "contents"] as const;
 
-/** An amount for each of these quotas. */
+/** An amount of space in each quota of {@linkcode EVICTED_QUOTAS}. */
 export type Room = Record<typeof EVICTED_QUOTAS[number], Amount>;
 
 /** A record of a revision or of a file content. */
 export interface StoredPart {
-  /** Size of its value. A tombstone keeps the key. */
+  /**
+   * Size of the record's value, in bytes. The key is not counted, because a tombstone keeps it after
+   * deletion.
+   */
   bytes: number;
   /** Time of the write, milliseconds since the epoch. */
   atMs: number;
@@ -21,40 +27,50 @@ export interface StoredPart {
 /** What garbage collection needs to know of a revision. */
 export interface RevisionSummary extends StoredPart {
   key: string;
-  /** Keys of the records with its files. */
+  /** Record keys of the revision's file contents. */
   contents: readonly string[];
-  /** For a mounted image, `service` is the name of that image. */
+  /**
+   * The images that the revision uses. For an image that is mounted rather than run, `service` is the image's
+   * name.
+   */
   images: readonly { service: string; imageRef: string; imageDigest: string }[];
-  /** Whether it changes no settings: it follows the nodes, or is a repetition. */
+  /**
+   * Whether the revision changes no settings, because it only adapts global services to the nodes or reruns
+   * replicas.
+   */
   isIncidental: boolean;
-  /** Equal in all revisions between the creation of an application and its removal; empty if it is unknown. */
+  /**
+   * An id shared by all revisions between an application's creation and its removal. Empty if it is unknown.
+   */
   lineage: string;
 }
 
 /** The stored revisions and contents of an application. */
 export interface Holdings {
-  /** Newest first. */
+  /** The stored revisions, newest first. */
   revisions: readonly RevisionSummary[];
-  /** By the key of their record. */
+  /** The stored file contents, by record key. */
   contents: ReadonlyMap<string, StoredPart>;
   /** Keys of the desired and of the serving revision; empty if there is none. */
   desired: string;
   serving: string;
-  /** While a partial revision serves: the key of the one to which a rollback returns. */
+  /** If a partial revision is serving, the key of the revision that a rollback would restore. */
   complete?: string;
   /** Keys of the revisions whose rollouts have failed. */
   failed: readonly string[];
 }
 
-/** Keys of revisions, and of the records of contents, to remove. */
+/** The keys of the revisions and file contents to delete. */
 export interface Garbage {
   revisions: string[];
   contents: string[];
 }
 
 /**
- * Returns what an application no longer needs after a rollout: the revisions beyond {@linkcode MAX_REVISIONS}, those of an earlier
- * application of the same name, which a returning member can bring back, and all contents that no other revision has.
+ * Returns the records that an application no longer needs after a rollout:
+ * - revisions beyond {@linkcode MAX_REVISIONS}
+ * - revisions of an earlier application with the same name, which a rejoining member can bring back
+ * - file contents that no remaining revision uses
  */
 export function garbageOf(
   { revisions, contents, desired, serving, complete }: Holdings,
@@ -64,7 +80,8 @@ export function garbageOf(
   const own = revisions.filter((each) =>
     !lineage || !each.lineage || each.lineage === lineage || !isOld(each, nowMs)
   );
-  // Nodes that come and go, and jobs that run again, must not push out the revisions to which one may roll back.
+  // Count revisions with real changes separately. Revisions caused by joining or leaving nodes, or by rerun
+  // jobs, must not push out the ones that a user may want to roll back to.
   const declared = own.filter(({ key, isIncidental }) => !isIncidental && !isPartial(key));
   const kept = new Set([
     ...own.slice(0, MAX_REVISIONS),
@@ -79,18 +96,19 @@ export function garbageOf(
 }
 
 export interface EvictionOptions {
-  /** The room to free. */
+  /** The amount of space to free. */
   lack: Room;
-  /** Keys of further revisions and contents that must stay. */
+  /** Keys of additional revisions and file contents that must not be deleted. */
   needed: ReadonlySet<string>;
-  /** Number of revisions before the serving one that stay, of those to which `rollback` may return. */
+  /** How many rollback targets older than the serving revision must be kept. */
   spared: number;
   nowMs: number;
 }
 
 /**
- * Returns the oldest revisions of an application whose removal frees `lack` or a part of it, and what is still lacking then. Never
- * returns the desired or the serving revision, a recent one that may be about to become the desired one, or their contents.
+ * Returns the oldest revisions of an application to delete in order to free `lack`, and the space that is
+ * still missing afterwards. Never returns the desired or the serving revision, a recent revision that may be
+ * about to become the desired one, or the file contents of any of these.
  */
 export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: Room } {
   const { revisions, contents, desired, serving, failed } = holdings;
@@ -104,7 +122,7 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
     (numberOf(each.key) >= numberOf(desired) && !isOld(each, nowMs));
   const users = Map.groupBy(revisions.flatMap((each) => each.contents), (key) => key);
   const result = { revisions: [] as string[], contents: [] as string[], lack: structuredClone(options.lack) };
-  /** Returns whether the removal of a record helps. */
+  /** Subtracts a record from the missing space. Returns whether space was still missing in that quota. */
   const free = (quota: keyof Room, { bytes }: StoredPart) => {
     const lack = result.lack[quota];
     const helps = lack.size > 0 || lack.bytes > 0;
@@ -129,8 +147,8 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
 }
 
 /**
- * Returns how far the records of each quota exceed a share of its limits. A removed record leaves a tombstone, so the others
- * may take only half as large a share of the number of records.
+ * Returns how far each quota's usage exceeds the fraction `share` of its limits. For the number of records,
+ * only half that fraction is allowed, because deleted records leave tombstones that also count.
  */
 export function excessOf(level: (quota: keyof Room) => QuotaLevel, share: number): Room {
   return roomOf((quota) => {

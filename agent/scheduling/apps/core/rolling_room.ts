@@ -3,13 +3,16 @@ import { fits, minus, type Rooms, total } from "./packing.ts";
 import { type NewReplica, planRoom, type RoomPlan } from "./room_plan.ts";
 import { laneOf, paceOf } from "./update_pace.ts";
 
-/** A new replica with its index within its service, from 1, and the number of lanes of that service's update. */
+/**
+ * A new replica in an update. `slot` is its index within the service, starting at 1. `lanes` is the number of
+ * replica groups that the service's rolling update replaces separately.
+ */
 export interface Successor extends NewReplica {
   slot: number;
   lanes: number;
 }
 
-/** An old replica whose room a rolling update would free. */
+/** An old replica whose resources a rolling update would free. */
 export interface Predecessor {
   service: string;
   slot: number;
@@ -17,22 +20,29 @@ export interface Predecessor {
   usage: Usage;
 }
 
-/** Where new replicas find room, if need be one after the other. */
+/**
+ * A placement of new replicas, in which some services may have to be replaced one replica at a time in order
+ * to fit.
+ */
 export interface RollingRoomPlan extends RoomPlan {
-  /** See `AppRevision.forced_orders`. */
+  /**
+   * The update order ("stop-first" or "start-first") forced on services by a lack of capacity, by service
+   * name. See `AppRevision.forced_orders`.
+   */
   forcedOrders: Record<string, string>;
 }
 
 interface Cluster {
-  /** What is left beside the predecessors. */
+  /** The free capacity of each node while the old replicas are still running. */
   rooms: Rooms;
   predecessors: readonly Predecessor[];
   nameOf: (nodeId: string) => string;
 }
 
 /**
- * Like {@linkcode planRoom}, but counts on the room that rolling updates free. If that is not enough, it rolls services one replica at
- * a time: only those that it must, and with the new replica first where that fits.
+ * Plans where new replicas fit, like {@linkcode planRoom}, but also counts the capacity that rolling updates
+ * free. If that is not enough, forces as few services as possible to update one replica at a time, starting
+ * the new replica first where it fits.
  */
 export function planRollingRoom(
   replicas: readonly Successor[],
@@ -40,7 +50,7 @@ export function planRollingRoom(
 ): { problem: string } | RollingRoomPlan {
   const together = planRoom(replicas, cluster);
   if (!("problem" in together)) return { ...together, forcedOrders: {} };
-  // A service that is to stop as a whole must never run in two versions.
+  // Never force a rolling update on a `stopFirst` service, which must not run in two versions at once.
   const names = new Set(
     replicas.filter(({ service, lanes }) => lanes > 1 && !service.stopFirst).map(({ service }) =>
       service.name
@@ -64,8 +74,9 @@ export function planRollingRoom(
 }
 
 /**
- * Like {@linkcode planRollingRoom}, but keeps services at their home, and on the nodes whose folders are about to be copied into their
- * volumes. `sourceNodes` has node names by service name. Undefined if that is not possible.
+ * Like {@linkcode planRollingRoom}, but keeps each service on its home node, or on the node whose directories
+ * are about to be copied into its volumes. `sourceNodes` maps service names to those node names. Returns
+ * undefined if the services do not fit there.
  */
 export function planAtSources(
   replicas: readonly Successor[],
@@ -75,13 +86,17 @@ export function planAtSources(
   const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingRoom(near, cluster);
   if ("problem" in plan) return undefined;
-  // A volume that begins empty does not exist yet, so nothing else leads its replica there.
+  // Record the node explicitly. A volume that starts empty does not exist yet, so nothing else would place
+  // the replica on that node.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
   return plan;
 }
 
-/** Restricts each replica to the node that `sourceNodes` has for its service, if that would admit it. */
+/**
+ * Restricts each replica to the node that `sourceNodes` names for its service, provided that node would admit
+ * the replica.
+ */
 export function atSources(
   replicas: readonly Successor[],
   { nameOf, sourceNodes }: Pick<Cluster, "nameOf"> & { sourceNodes?: ReadonlyMap<string, string> },
@@ -92,7 +107,10 @@ export function atSources(
   });
 }
 
-/** Gives each replica of a rolled service the room of one that has stopped before it, and packs what it needs beyond that. */
+/**
+ * Plans rolling updates in which each new replica reuses the capacity of an old replica that stopped before
+ * it. Only the additional capacity that a new replica needs is bin-packed.
+ */
 function planInTurns(
   replicas: readonly Successor[],
   { rooms, predecessors, nameOf, orders }: Cluster & { orders: ReadonlyMap<string, string> },

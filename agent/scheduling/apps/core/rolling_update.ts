@@ -9,31 +9,38 @@ import { isReady } from "./readiness.ts";
 import type { AppStep, DesiredReplica, Situation } from "./situation.ts";
 import { laneCount, laneOf, type Pace, paceOf } from "./update_pace.ts";
 
-/** Replicas that replace each other, during one evaluation. */
+/**
+ * One unit of a rolling update: old replicas, and the new replicas that replace them. Rebuilt in each
+ * evaluation.
+ */
 interface Lane {
   wanted: readonly DesiredReplica[];
-  /** Its replicas of other revisions on live nodes. */
+  /** The lane's replicas that belong to other revisions and are on live nodes. */
   obsolete: readonly ListedInstance[];
-  /** Those of them that receive requests. */
+  /** The obsolete replicas that still receive requests. */
   receiving: readonly ListedInstance[];
   /** Whether all wanted replicas are ready. */
   isReady: boolean;
-  /** Whether its turn has begun, or is over. */
+  /** Whether the replacement of this lane's replicas has started or finished. */
   isOpen: boolean;
   stopFirst: boolean;
 }
 
 /**
- * Replaces the replicas of services a few at a time, and moves the requests with them. The way back after a failure is the same, with
- * the old replicas as the wanted ones. See docs/explanations/applications.md.
+ * Replaces the replicas of services a few at a time, and shifts the requests accordingly. A rollback after a
+ * failure works the same way, with the old replicas as the wanted ones. See
+ * docs/explanations/applications.md.
  */
 export class RollingUpdate {
   /** Obsolete replicas whose successors are ready. */
   readonly replaced: ListedInstance[] = [];
-  /** Wanted replicas that an earlier update has taken out of service, and that have their turn to come back. */
+  /**
+   * Wanted replicas that an earlier update took out of service, and that are now due to be put back into
+   * service.
+   */
   readonly returning: DesiredReplica[] = [];
   readonly #situation: Situation;
-  /** By the ids of their wanted and obsolete replicas. */
+  /** The lane of each wanted and obsolete replica, by workload id. */
   readonly #lanes = new Map<string, Lane>();
   readonly #added: Set<string>;
   readonly #drained: Set<string>;
@@ -50,29 +57,38 @@ export class RollingUpdate {
     }
   }
 
-  /** Whether a lane has yet to get its turn, or to get an old replica back. */
+  /** Whether any replicas are still waiting to be replaced, or to be put back into service. */
   get isUnfinished(): boolean {
     return this.returning.length > 0 || this.#lanes.values().some(({ isOpen }) => !isOpen);
   }
 
-  /** Reports whether a wanted replica must wait for its turn. */
+  /** Returns whether a wanted replica must wait until other replicas have been replaced. */
   waits(id: string): boolean {
     return this.#lanes.get(id)?.isOpen === false;
   }
 
-  /** Reports whether an obsolete replica must stay until this update stops it, because it has received requests in its course. */
+  /**
+   * Returns whether only this rolling update may stop an obsolete replica, because the replica has received
+   * requests during the update.
+   */
   keeps({ workload }: ListedInstance): boolean {
     const { id } = workload;
     return this.#lanes.has(id) && (this.#added.has(id) || (isServing(workload) && this.#drained.has(id)));
   }
 
-  /** Returns the replicas that must stop before a wanted one starts; undefined if its service is not rolled. */
+  /**
+   * Returns the replicas that must stop before a wanted replica starts, or undefined if its service has no
+   * rolling update.
+   */
   inTheWay(id: string): ListedInstance[] | undefined {
     const lane = this.#lanes.get(id);
     return lane?.obsolete.filter((instance) => lane.stopFirst || !lane.receiving.includes(instance));
   }
 
-  /** Takes the requests from those of the replicas whose services are rolled. Reports whether all nodes have had time to follow. */
+  /**
+   * Stops routing requests to the given replicas, if their services have a rolling update. Returns whether
+   * all nodes have had time to apply that change.
+   */
   drain(instances: readonly ListedInstance[]): boolean {
     const { rollout, memory, nowMs } = this.#situation;
     let isDrained = true;
@@ -88,7 +104,7 @@ export class RollingUpdate {
     return isDrained;
   }
 
-  /** Returns the step that stores which replicas receive requests; none if that has not changed. */
+  /** Returns the step that stores which replicas receive requests, or no step if that has not changed. */
   finish(): AppStep[] {
     const { rollout } = this.#situation;
     const addedIds = [...this.#added];
@@ -98,7 +114,7 @@ export class RollingUpdate {
     return isSame ? [] : [{ kind: "write", rollout: { ...rollout, addedIds, drainedIds } }];
   }
 
-  /** Decides which lanes of a service have their turn. */
+  /** Decides which replicas of a service are replaced now, and which must wait. */
   #plan(replicas: readonly DesiredReplica[]): void {
     const { rollout: { servingIds } } = this.#situation;
     const pace = this.#paceOf(replicas[0].release.service!, replicas);
@@ -128,8 +144,9 @@ export class RollingUpdate {
   }
 
   /**
-   * Returns the lanes whose old replicas have come back broken. A later rollout waits for them no more than for other replicas that it
-   * keeps, unless it would then stop the only ones that work.
+   * Returns the lanes whose old replicas were restored by a rollback but are broken. A later rollout does not
+   * wait for these replicas, just as it does not wait for other replicas that it keeps. Returns none if
+   * skipping them would stop the only working replicas.
    */
   #skipped(lanes: readonly Lane[]): Lane[] {
     const { rollout, instances } = this.#situation;
@@ -157,7 +174,8 @@ export class RollingUpdate {
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });
     if (!isReturn) return pace && { ...pace, lanes };
-    // The revision that has rolled the service may no longer be the desired one.
+    // Fall back to one replica at a time, because the revision that started the rolling update may no longer
+    // be the desired one.
     return {
       parallelism: 1,
       stopFirst: service?.stopFirst === true,
@@ -171,7 +189,8 @@ export class RollingUpdate {
     const { instances, rollout, revision, memory } = this.#situation;
     const all = [...instances.values()].filter(({ isLive, workload }) => {
       const replica = workload.sourceRequest?.replica;
-      // The record that makes a newer revision the desired one may be on its way.
+      // Ignore replicas of a newer revision, because the record that makes it the desired one may still be on
+      // its way.
       return isLive && !hasEnded(workload) && replica?.service === replicas[0].release.service!.name &&
         (replica.revision === revision || numberOf(replica.revision) < numberOf(revision) ||
           rollout.servingIds.includes(workload.id) || this.#added.has(workload.id));
@@ -180,7 +199,7 @@ export class RollingUpdate {
     const wantedIds = new Set(replicas.map(({ id }) => id));
     const working = all.filter(({ workload }) => isServing(workload) && !this.#drained.has(workload.id));
     const chosen = working.filter(({ workload }) => selected.has(workload.id));
-    // As the routes do.
+    // If no selected replica works, all working replicas receive requests. The routes have the same fallback.
     const receivers = new Set(chosen.length > 0 ? chosen : working);
     const others = Map.groupBy(
       all.filter(({ workload }) => !wantedIds.has(workload.id)),
@@ -189,7 +208,8 @@ export class RollingUpdate {
     return Array.from(Map.groupBy(replicas, ({ slot }) => laneOf(slot, lanes)), ([at, wanted]) => {
       const obsolete = others.get(at) ?? [];
       const receiving = obsolete.filter((each) => receivers.has(each));
-      // An old replica that cannot come back probably needs the room of the new one.
+      // If an old replica fails to start again, it probably needs the capacity that the new replica uses. So
+      // stop the new one first.
       const lacksRoom = wanted.some(({ id }) =>
         this.#drained.has(id) && memory.failureOf(`start ${id}`)?.count
       );
@@ -197,7 +217,8 @@ export class RollingUpdate {
         wanted,
         obsolete,
         receiving,
-        // Each is evaluated, because the memory drops observations that are not repeated.
+        // Use `filter` instead of `every` to evaluate all replicas, because `memory` drops observations that
+        // are not repeated.
         isReady: wanted.filter((replica) => !this.#isReady(replica)).length === 0,
         isOpen: !obsolete.some((each) => receivers.has(each) || selected.has(each.workload.id)) ||
           wanted.some(({ id }) => instances.has(id) || memory.isBusy(`start ${id}`)),
@@ -215,12 +236,13 @@ export class RollingUpdate {
     if (instance === undefined || !this.#drained.has(id)) return true;
     const { health, generation } = instance.workload;
     if (health === "" && !memory.isUpFor(instance, MIN_UPTIME_MS, nowMs)) return false;
-    // Its node may not have reported yet that it stops.
+    // A halted replica can still look ready, because its node may not have reported the stop yet. So wait
+    // before counting it.
     const isHalted = rollout.halted.some((each) => each.id === id && each.generation === generation);
     return !isHalted || memory.hasHeld(`spared ${id}`, ARRIVAL_MS, nowMs);
   }
 
-  /** Reports whether the next lane may follow this one. */
+  /** Returns whether a lane's replacement has finished, so that the next lane may start. */
   #isOver({ wanted, obsolete, isReady }: Lane, { delayMs }: Pace): boolean {
     const { rollout, memory, nowMs } = this.#situation;
     if (obsolete.length > 0) return false;

@@ -18,7 +18,7 @@ import {
   total,
 } from "./packing.ts";
 
-/** Maximum number of nodes whose room a message lists. */
+/** Maximum number of nodes whose free capacity is listed in an error message. */
 const LISTED_NODES = 5;
 
 /** A replica that a rollout would start. */
@@ -26,21 +26,27 @@ export interface NewReplica {
   id: string;
   service: Service;
   needs: Usage;
-  /** Nodes that would admit it if it were the only one. */
+  /** Ids of the nodes that would admit this replica if it were the only new one. */
   nodeIds: readonly string[];
-  /** Returns how much the policies prefer one of these nodes; more is better. */
+  /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf: (nodeId: string) => number;
 }
 
-/** Where new replicas find room together. */
+/** A placement in which all new replicas fit at the same time. */
 export interface RoomPlan {
-  /** Node ids by workload id, to which the rollout must keep. Usually empty, because the replicas fit wherever they are placed. */
+  /**
+   * The node that the rollout must use for each replica, by workload id. Usually empty, because the replicas
+   * fit wherever they are placed.
+   */
   plannedNodes: Record<string, string>;
-  /** Node names by the names of the replicas' volumes. */
+  /** The name of the planned node for each of the replicas' volumes, by volume name. */
   volumeNodes: Record<string, string>;
 }
 
-/** Returns where all new replicas find room together, or why they do not. With `plansAll`, each must keep to its node. */
+/**
+ * Returns a placement in which all new replicas fit at the same time, or the reason why there is none. With
+ * `plansAll`, the result fixes the node of every replica.
+ */
 export function planRoom(
   replicas: readonly NewReplica[],
   { rooms, nameOf, plansAll }: { rooms: Rooms; nameOf: (nodeId: string) => string; plansAll?: boolean },
@@ -69,7 +75,8 @@ export function planRoom(
   }
   const chosen = pack(bundles, rooms);
   if (chosen === undefined) return { problem: lackOfRoom(bundles, { rooms, nameOf }) };
-  // The first replica of a bundle could choose a node that takes it, but not the others.
+  // Fix the node of a bundle if its first replica could otherwise pick a node on which the other replicas do
+  // not fit.
   const choices = new Map(replicas.map(({ id, nodeIds }) => [id, nodeIds.length]));
   const canStray = ({ ids, needs, nodeIds }: Bundle) =>
     ids.length > 1 &&
@@ -106,12 +113,16 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
   }));
 }
 
-/** Returns keys that replicas have in common if their data or their network keeps them on one node. */
+/**
+ * Returns keys for a replica's volumes, network namespace and host directories. Replicas that have a key in
+ * common must run on the same node.
+ */
 function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const foldersOf = ({ service: { template } }: NewReplica) =>
     template!.onePerNode ? [] : pinnedFolders(template!);
   const owner = joinedWorkload(replica.service.template!);
-  // Services that no node takes together mean different folders by the same path.
+  // If no node admits both services, the same path refers to different directories on different nodes, so
+  // they are not tied.
   const sharers = all.filter((other) =>
     commonFolder(foldersOf(replica), foldersOf(other)) !== undefined &&
     other.nodeIds.some((id) => replica.nodeIds.includes(id))
@@ -123,7 +134,10 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   ];
 }
 
-/** A job leaves its CPU and memory to the replicas that wait for its completion. */
+/**
+ * Returns the resources to reserve for a replica. For a job, subtracts the CPU and memory of the replicas
+ * that start only after the job has completed.
+ */
 function lastingNeeds({ service: { name }, needs }: NewReplica, all: readonly NewReplica[]): Usage {
   const heirs = all.filter(({ service }) =>
     service.dependsOn.some((each) => each.service === name && each.condition === "completed")
@@ -149,14 +163,17 @@ function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof
     "or stop all old replicas first with deploy.update_config: {order: stop-first, parallelism: 0}";
 }
 
-/** Describes what is left on a node. Mentions places and addresses only if it has too few. */
+/**
+ * Describes a node's free capacity. Mentions the number of workloads or IP addresses only if the node has too
+ * few.
+ */
 function roomText(room: Room, needs: Usage): string {
   if (room.workloads < needs.workloads) return `${amounts(room)} left for ${room.workloads} workloads`;
   const addresses = `, but only ${room.addresses} of the ${needs.addresses} addresses that they need`;
   return `${amounts(room)} left${room.addresses < needs.addresses ? addresses : ""}`;
 }
 
-/** Returns the remedy for each resource of which a node has too little. */
+/** Returns advice for each resource that a node is short of. */
 function remediesOf(room: Room, needs: Usage): string[] {
   const remedies = { ...REMEDIES, addresses: room.addressRemedy || REMEDIES.workloads };
   return RESOURCES.filter((resource) => room[resource] < needs[resource]).map((resource) =>

@@ -12,12 +12,18 @@ import { groupsOf, type ServiceGroup } from "../../../spec/service_groups.ts";
 import { inOrder, replicaCount } from "./releases.ts";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 
-/** Prefix with which a shared network ties a group like a volume. */
+/**
+ * Prefix of the pseudo volume name that stands for a shared network namespace, which ties services into a
+ * group as a shared volume does.
+ */
 const NETWORK = "network/";
 
 type Revision = Pick<AppRevision, "services">;
 
-/** Returns the groups that the `current` revisions of an application form together. `all` are its revisions, for their slots. */
+/**
+ * Returns the groups of services that must stay on one node, across the `current` revisions of an
+ * application. `all` lists every revision, and is used to find the services' replica slots.
+ */
 export function serviceGroups(
   application: string,
   { current, all }: { current: readonly Revision[]; all: readonly Revision[] },
@@ -47,7 +53,10 @@ export function serviceGroups(
   );
 }
 
-/** Returns a sentence for each group of several services that cannot leave its node. */
+/**
+ * Returns a warning for each group of services that cannot move or fail over, because one of them has a bind
+ * mount.
+ */
 export function tiedGroups(services: readonly Service[]): string[] {
   return groupsOf(services, volumesOf).flatMap(({ members }) => {
     const tied = members.find(isTied);
@@ -60,8 +69,9 @@ export function tiedGroups(services: readonly Service[]): string[] {
 }
 
 /**
- * Returns why `services` cannot run after `before`: they join groups whose volumes are on different nodes. `nodesOf` returns the
- * names of the nodes that have a volume, and `declaredBy` the volumes that the images of a slot's replicas have declared.
+ * Returns an error text if changing from `before` to `services` would merge groups whose volumes are on
+ * different nodes. `nodesOf` returns the names of the nodes that have a volume. `declaredBy` returns the
+ * volumes that the image of a replica slot has declared.
  */
 export function joinProblem(
   services: readonly Service[],
@@ -103,7 +113,7 @@ export function joinProblem(
   }
 }
 
-/** Reports whether a pinned folder keeps a service, and thus its group, on its node. */
+/** Returns whether a bind-mounted host directory pins a service, and thus its whole group, to its node. */
 function isTied({ template }: Service): boolean {
   return pinnedFolders(template!).length > 0;
 }
@@ -113,8 +123,8 @@ function volumesOf({ template }: Service): string[] {
 }
 
 /**
- * Returns the services with the backup settings that apply in their templates. Services that share volumes get the same: the strictest
- * that any of them declares. Without any, they get `fallback`.
+ * Returns the services with the effective backup policy set in their templates. Services that share volumes
+ * all get the strictest policy that any of them declares, or `fallback` if none declares one.
  */
 export function withBackups(services: readonly Service[], fallback: BackupPolicy | undefined): Service[] {
   const groups = groupsOf(services, ({ template }) => requestedVolumes(template!));
@@ -135,7 +145,10 @@ function strictest(policies: readonly BackupPolicy[]): BackupPolicy {
   });
 }
 
-/** Reports whether a revision declares these backup settings, for the application and for each of its services. */
+/**
+ * Returns whether a revision already declares these backup settings, both for the application and for each
+ * service.
+ */
 export function isSameBackups(
   revision: AppRevision,
   { services, backup }: { services: readonly Service[]; backup: BackupPolicy | undefined },

@@ -15,20 +15,21 @@ import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "
 
 /** A member of a stateful set during one evaluation. */
 interface MemberState {
-  /** Its replicas that should run. */
+  /** The member's replicas that should be running. */
   wanted: readonly DesiredReplica[];
-  /** Its replicas of other revisions. */
+  /** The member's replicas that belong to other revisions. */
   obsolete: readonly ListedInstance[];
 }
 
 /**
- * Lets the members of stateful sets and global services stop one at a time, in updates and in rollbacks. A member that works stops only while the others
- * work. One that does not work never waits, so that an update can repair a set whose members need each other.
+ * Makes the members of stateful sets and global services stop one at a time during updates and rollbacks. A
+ * working member stops only while all other members work. A broken member never waits, so that an update can
+ * repair a set whose members need each other.
  */
 export class SetTurns {
   readonly #situation: Situation;
   readonly #sets: MemberState[][] = [];
-  /** Members for which the others of their set wait. */
+  /** Members that are down, and that the other members of the same set must wait for. */
   readonly #awaited = new Set<MemberState>();
 
   /** `desired` are the ids of the replicas that should run. */
@@ -49,7 +50,7 @@ export class SetTurns {
       const replica = workload.sourceRequest?.replica;
       return `${replica?.service} ${replica?.slot}`;
     });
-    // Neither jobs nor members that are being added or removed take turns.
+    // Leave out jobs, and members that are being added or removed. They need not stop one at a time.
     const hasServed = (member: SetMember) =>
       member.some(({ id }) => rollout.servingIds.includes(id) && !hasCompleted(situation, id));
     this.#sets = [...sets, ...globalSets(releases)].map((members) =>
@@ -63,7 +64,7 @@ export class SetTurns {
     this.#awaited = new Set(this.#sets.flat().filter((member) => this.#isAwaited(member)));
   }
 
-  /** Whether a member has yet to return to a replica that an abandoned rollout has stopped. */
+  /** Whether a member is still waiting for the restart of a replica that an abandoned rollout stopped. */
   get isReturning(): boolean {
     const { instances, rollout: { halted } } = this.#situation;
     return this.#sets.flat().some((member) =>
@@ -76,7 +77,10 @@ export class SetTurns {
     );
   }
 
-  /** Reports whether these obsolete replicas may stop now. If so, it is their turn, and the other members of their sets wait. */
+  /**
+   * Returns whether these obsolete replicas may stop now. If so, the other members of their stateful sets
+   * must wait until the replacements are up.
+   */
   take(instances: readonly ListedInstance[]): boolean {
     const working = instances.filter(works);
     const isStopping = ({ wanted, obsolete }: MemberState) =>
@@ -95,14 +99,18 @@ export class SetTurns {
     const down = member.wanted.filter(({ id }) =>
       instances.has(id) ? !this.#isUp(instances.get(id)!) : !hasOld
     );
-    // Each is evaluated, because the memory drops observations that are not repeated.
+    // Use `filter` instead of `some` to evaluate every replica, because `memory` drops observations that are
+    // not repeated.
     return down.filter((replica) => {
       const condition = `down ${replica.id} ${instances.has(replica.id)} ${member.obsolete.length}`;
       return !memory.hasHeld(condition, this.#waitMs(replica, member), nowMs);
     }).length > 0;
   }
 
-  /** Returns for how long the other members wait for a replica that is down, milliseconds. It may be their change that repairs it. */
+  /**
+   * Returns how long the other members of a stateful set wait for a replica that is down, in milliseconds.
+   * The wait is usually limited, because updating the other members may be what repairs the replica.
+   */
   #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
     const { id, release: { service } } = replica;
     const situation = this.#situation;
@@ -110,12 +118,14 @@ export class SetTurns {
     const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
       if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
-      // Once nothing is in the way of a new replica, it gets ready or the rollout fails.
+      // Wait indefinitely once nothing blocks the new replica, because it either becomes ready or makes the
+      // rollout fail.
       return instance === undefined && obsolete.some(works) ? READY_MS : Infinity;
     }
     if (rollout.phase === "failed") {
       const declared = declaredBy(slotIdOf(application, replica));
-      // Nobody has asked for this rollback, and it does not bring a node back.
+      // Wait indefinitely for an unreachable node. This rollback is automatic, and stopping more members
+      // would not bring the node back.
       if (
         instance?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])
       ) {
@@ -135,7 +145,7 @@ export class SetTurns {
       (instance.workload.health !== "" || memory.isUpFor(instance, MIN_UPTIME_MS, nowMs));
   }
 
-  /** Reports whether the stop of a replica is decided, although its node may not have reported that yet. */
+  /** Returns whether a replica has been told to stop, even if its node has not reported the stop yet. */
   #isLeaving({ workload: { id, generation } }: ListedInstance): boolean {
     const { rollout, memory, isStopped } = this.#situation;
     return isStopped(id) || memory.isBusy(`stop ${id}`) ||

@@ -36,21 +36,27 @@ export interface Situation {
   holdersOf(volumes: readonly string[]): string[];
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
-  /** Returns the names of the volumes that the images of a slot's replicas have declared. */
+  /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[];
   memory: AppMemory;
 }
 
-/** An unreachable node with volumes, or one with mirrored volumes whose disk or runtime fails. */
+/**
+ * A node that has a replica's volumes but cannot run it: the node is unreachable, or the volumes are mirrored
+ * and its disk or runtime is failing.
+ */
 export interface AbsentHolder {
   nodeId: string;
-  /** Whether it is known to have failed, or was revoked. Otherwise its agent may have been stopped on purpose. */
+  /**
+   * Whether the node is known to have failed or was revoked. If false, its agent may have been stopped on
+   * purpose.
+   */
   hasFailed: boolean;
-  /** Whether the volumes are mirrored, so that another node can continue with them at once. */
+  /** Whether the volumes are mirrored, so that they can fail over to another node at once. */
   hasMirrors?: boolean;
-  /** Whether it has unmounted them, as at a shutdown of its machine. */
+  /** Whether the node has unmounted the volumes, as it does when its machine shuts down. */
   hasUnmounted?: boolean;
-  /** Whether too few of their voters are reachable for a takeover. */
+  /** Whether too few of the volumes' voters are reachable for a takeover. */
   lacksMajority?: boolean;
 }
 
@@ -69,8 +75,8 @@ export type AppStep =
     request?: VmSpawnRequest;
   }
   /**
-   * Starts a replica. If a node already has the replica's data, `to` is the id of that node. With `lostNodeId`, the volumes of this
-   * failed node are taken over by their mirrors first.
+   * Starts a replica. If a node already has the replica's data, `to` is the id of that node. If `lostNodeId`
+   * is set, the volumes of that failed node first fail over to their mirrors.
    */
   | {
     kind: "start";
@@ -78,10 +84,13 @@ export type AppStep =
     request: VmSpawnRequest;
     generation: number;
     to?: string;
-    /** Id of the node on which the replica's predecessor has stopped for it. */
+    /** Id of the node on which the old replica was stopped to make way for this one. */
     previousNodeId?: string;
     lostNodeId?: string;
-    /** Whether a rollout has stopped it on the node `to`, which takes it back although it is cordoned. */
+    /**
+     * Whether a rollout had stopped this replica on the node `to`. That node then accepts the replica again
+     * although it is cordoned.
+     */
     isReturning?: boolean;
   }
   /** Stops a workload permanently. */
@@ -89,29 +98,39 @@ export type AppStep =
   /** Stops a workload temporarily. It can start again with a higher generation number. */
   | { kind: "halt"; id: string; generation: number; nodeId: string }
   /**
-   * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the failure, and the end of its
-   * log is stored too. `partial` is a revision to store first, with the key `rollout.serving`.
+   * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the
+   * failure, whose last log lines are stored too. `partial` is a revision to store first, under the key
+   * `rollout.serving`.
    */
   | { kind: "write"; rollout: AppRollout; logsOf?: string; partial?: AppRevision }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }
-  /** Adapts the global services to the nodes. `ids` are replicas that cordoned or unreachable nodes have lost. */
+  /**
+   * Adapts the global services to the current set of nodes. `ids` lists the replicas to drop, because their
+   * nodes are cordoned or unreachable.
+   */
   | { kind: "follow"; ids: readonly string[] }
-  /** Removes all records of an application whose replicas have ended. */
+  /** Deletes all records of an application after its replicas have stopped. */
   | { kind: "forget"; removesVolumes: boolean };
 
-/** A replica that a revision asks for. What runs of it is a `ListedInstance`, whose request names it in the field `replica`. */
+/**
+ * A replica that a revision asks for. The running counterpart is a `ListedInstance`, whose spawn request
+ * identifies the replica in the field `replica`.
+ */
 export interface DesiredReplica {
   id: string;
   /** Index of the replica within its service, starting at 1. */
   slot: number;
-  /** Its service, with a template that names its node, if the service is global, and the replica whose network it joins. */
+  /**
+   * The replica's service. The template is resolved for this replica: it names the node (for a global
+   * service) and the replica whose network namespace it joins.
+   */
   release: ServiceRelease;
-  /** Absent unless its service is global. */
+  /** The node of the replica. Set only for a global service. */
   node?: ReplicaNode;
 }
 
-/** Returns the replicas that a revision asks for; none without a revision. */
+/** Returns the replicas that a revision asks for, or an empty list if `revision` is undefined. */
 export function desiredReplicas(
   revision: { services: readonly ServiceRelease[] } | undefined,
 ): DesiredReplica[] {
@@ -140,7 +159,10 @@ function resolved(
   return template === release.service!.template ? release : { ...release, service: { ...service, template } };
 }
 
-/** Returns the id of a global service's replica on a node or, without a node, of the first one. Undefined if there is none. */
+/**
+ * Returns the id of a global service's replica on `node`, or of the service's first replica if `node` is
+ * undefined. Returns undefined if there is no such replica.
+ */
 export function replicaOn(
   release: ServiceRelease | undefined,
   node: ReplicaNode | undefined,
@@ -149,15 +171,18 @@ export function replicaOn(
 }
 
 /**
- * Returns what tells an application from earlier ones of its name. All its revisions have the same secret key, and no others do. Empty
- * for a revision without a key.
+ * Returns an id that distinguishes an application from earlier applications with the same name. It is derived
+ * from the secret key that all revisions of one application share. Returns "" for a revision without a key.
  */
 export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): string {
   if (contentKey.length === 0) return "";
   return createHmac("sha256", contentKey).update("application").digest("hex").slice(0, 12);
 }
 
-/** Like {@linkcode slotId}. The slot of a global replica is identified by its node, so that it finds its volumes whenever it returns. */
+/**
+ * Returns the id of a replica's slot; see {@linkcode slotId}. A global replica's slot is identified by its
+ * node, so that the replica finds its volumes again whenever it is restarted there.
+ */
 export function slotIdOf(application: string, { release, slot, node }: DesiredReplica): string {
   return slotId({ application, service: release.service!.name, slot: node?.id ?? slot });
 }

@@ -38,13 +38,14 @@ import {
 } from "./situation.ts";
 
 /**
- * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
- * volumes or write to its pinned folders have stopped. Members of a stateful set stop in turns.
+ * Collects the steps that start and stop replicas. A replica starts on the node that has its data, after the
+ * old replicas that use its volumes or write to its pinned directories have stopped. Members of a stateful
+ * set stop one at a time.
  */
 export class StartPlan {
   /**
-   * DesiredReplica that cannot start because the node with its data is cordoned, with the reason as text. Undefined if no replica is
-   * blocked.
+   * A replica that cannot start because the node with its data is cordoned, and the reason as text. Undefined
+   * if no replica is blocked.
    */
   refusal: { replica: DesiredReplica; reason: string } | undefined;
   readonly turns: SetTurns;
@@ -52,12 +53,15 @@ export class StartPlan {
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
-  /** Template of each replica of the desired and the serving revision, by workload id. A published request may lack mounts. */
+  /**
+   * The template of each replica of the desired and the serving revision, by workload id. Needed because the
+   * spawn request that a node publishes may omit mounts.
+   */
   readonly #templates = new Map<string, VmSpawnRequest>();
   readonly #starting: DesiredReplica[];
   /** Replicas that can start once `others` have stopped. */
   readonly #blocked: { replica: DesiredReplica; others: readonly ListedInstance[] }[] = [];
-  /** Names of the services with a replica whose step `pull` is not done yet. */
+  /** Names of the services that have a replica whose `pull` step has not finished. */
   readonly #pulling = new Set<string>();
 
   constructor(situation: Situation, desired: readonly DesiredReplica[]) {
@@ -76,7 +80,10 @@ export class StartPlan {
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
 
-  /** Returns all steps. A service with `stopFirst` waits for the pulls of all its replicas that are about to stop. */
+  /**
+   * Returns all collected steps. A `stopFirst` service is stopped only after the new image has been pulled
+   * for all of its replicas.
+   */
   finish(): AppStep[] {
     for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
       if (service!.stopFirst && this.#pulling.has(service!.name)) continue;
@@ -98,8 +105,11 @@ export class StartPlan {
   }
 
   /**
-   * Starts a replica of the serving revision that no node has. While the node with its volumes is unreachable, it waits. If that node
-   * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start lets their mirrors take over.
+   * Starts a replica of the serving revision that is missing from all nodes. Waits while the node with its
+   * volumes is unreachable.
+   *
+   * If that node failed when it had no workload to reschedule with the volumes, for example in the middle of
+   * an update, this start makes the volumes fail over to their mirrors.
    */
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, instances, absentHolder, declaredBy } = this.#situation;
@@ -108,7 +118,8 @@ export class StartPlan {
     const declared = declaredBy(ownSlot);
     const holder = absentHolder([...requestedVolumes(template), ...declared]);
     if (holder === undefined) return this.start(replica);
-    // The return of a node without replicas is no change of the application.
+    // Poll, because a node that comes back without replicas does not trigger an evaluation of the
+    // application.
     memory.wakeAt(nowMs + SWEEP_MS);
     const { members: group } = groupWith(
       requestedVolumes(template),
@@ -130,14 +141,18 @@ export class StartPlan {
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
     if (holder.lacksMajority || !failover.failsOver || isRescheduled) return;
-    // A live node has said itself that it cannot start the replica.
+    // There is no need to wait for a live node, because it has itself reported that it cannot start the
+    // replica.
     const waitMs = this.#situation.isLive(holder.nodeId) ? 0 : MISSING_MS + failover.afterMs;
     if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, waitMs, nowMs)) {
       this.start(replica, holder.nodeId);
     }
   }
 
-  /** Starts a replica in a rollout. One that replaces none takes its volumes from an {@linkcode ailingHolder}. */
+  /**
+   * Starts a replica during a rollout. If the replica has no predecessor and the primary of its volumes
+   * cannot start workloads, the volumes fail over to a mirror.
+   */
   rollOut(replica: DesiredReplica): void {
     const holder = ailingHolder(replica.release.service!.template!, {
       view: this.#situation,
@@ -147,7 +162,10 @@ export class StartPlan {
     this.start(replica, holder && this.#predecessor(replica) === undefined ? holder : undefined);
   }
 
-  /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose mirrored volumes it takes over. */
+  /**
+   * Starts a replica that is missing from all nodes, as soon as no old replica uses its data. `lostNodeId` is
+   * a failed node whose mirrored volumes the replica takes over.
+   */
   start(replica: DesiredReplica, lostNodeId?: string): void {
     const { nowMs, memory, rollout, isCordoned } = this.#situation;
     const { id, release } = replica;
@@ -184,7 +202,10 @@ export class StartPlan {
     });
   }
 
-  /** Returns why the old replicas must not stop: a cordoned node would not accept their successor. */
+  /**
+   * Returns an error text if the old replicas must not stop, because their node is cordoned and would not
+   * accept the new replica.
+   */
   #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
     if (closed === undefined) return undefined;
@@ -193,7 +214,8 @@ export class StartPlan {
     if (folder === undefined || requestedVolumes(request).length > 0) {
       return `node "${closed.nodeName}" has its volumes and is cordoned`;
     }
-    // The only way to take a service with pinned folders off a drained node.
+    // Allow the stop if the new replica names another node. This is the only way to move a service with
+    // pinned directories off a drained node.
     if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
     return `node "${closed.nodeName}" has its directory "${folder}" and is cordoned; uncordon it or, ${
       howToLeave(request)
@@ -201,8 +223,8 @@ export class StartPlan {
   }
 
   /**
-   * Returns the id of the node on which a replica, or its predecessor, has used its data. Undefined if it has none, or if the
-   * placement must find the node.
+   * Returns the id of the node on which a replica, or its predecessor, last used its data. Returns undefined
+   * if the replica has no data, or if the placer must find the node.
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;
@@ -210,17 +232,19 @@ export class StartPlan {
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
-    // The entry outlives a failed rollout. If the replica has started again since, its volumes may have moved.
+    // A `halted` entry outlives a failed rollout. If the replica has run again since, its volumes may have
+    // moved, so the entry's node is outdated.
     const hasRunAgain = halt !== undefined &&
       (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     if (requestedVolumes(template).length > 0) {
       const earlier = this.#templates.get(before)!;
-      // The volume that takes the place of a folder may have been filled on another node.
+      // A volume that replaces a host directory may have been seeded on another node.
       if (pinnedFolders(earlier).length > 0 && !shareData(template, earlier)) return undefined;
-      // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
+      // Leave an unreachable node to the placer, which knows whether the volumes are still there, or were
+      // restored or discarded.
       if (!haltedOn || !isLive(haltedOn)) return undefined;
-      // A mirror may have taken over since the halt, although the node lives.
+      // The volumes may have failed over to a mirror since the halt, even though the node is live.
       const holders = holdersOf(requestedVolumes(template));
       return holders.length === 0 || holders.includes(haltedOn) ? haltedOn : undefined;
     }
@@ -245,7 +269,8 @@ export class StartPlan {
     if (!memory.isBackingOff(step, nowMs)) {
       const request = this.#request(replica);
       const { imageRef, imageDigest } = request;
-      // The node of an additional replica is not known yet, nor that of one that leaves a cordoned node.
+      // Check the node only if the new replica is known to start there. That is not the case for an
+      // additional replica, or for one that leaves a cordoned node.
       const checked = this.#situation.isCordoned(serving.nodeId) && !hasData(request)
         ? undefined
         : predecessor && request;
@@ -261,8 +286,8 @@ export class StartPlan {
   }
 
   /**
-   * Stops replicas to free their data or room. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
-   * back.
+   * Stops replicas to free their data or capacity. Replicas that receive requests are first recorded as
+   * halted, so that a failed rollout can restart them.
    */
   #clear(instances: readonly ListedInstance[]): void {
     const { rollout, memory } = this.#situation;
@@ -281,11 +306,12 @@ export class StartPlan {
   }
 
   /**
-   * Reports whether `replica` must wait until `other` has started, for one of these reasons:
+   * Returns whether `replica` must wait until `other` has started, for one of these reasons:
    *
    * - The first replica of a service resolves the image tag to the digest that all replicas use.
-   * - The first replica of a group determines the node of its volumes.
-   * - The first replica with pinned folders determines the node for the others of its application.
+   * - The first replica of a group determines the node of the group's volumes.
+   * - The first replica with pinned directories determines the node for the application's other such
+   *   replicas.
    */
   #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
@@ -303,7 +329,10 @@ export class StartPlan {
       groupWith(volumes, new Set(this.#templates.values()), requestedVolumes).members.includes(theirs);
   }
 
-  /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */
+  /**
+   * Returns the id of the replica that a new replica replaces: the replica of the serving revision in the
+   * same slot.
+   */
   #predecessor({ slot, release: { service } }: DesiredReplica): string | undefined {
     return desiredReplicas(this.#situation.serving).find((each) =>
       each.slot === slot && each.release.service!.name === service!.name
@@ -335,7 +364,10 @@ export class StartPlan {
     });
   }
 
-  /** Returns the node that was planned for a new replica. After a failed start, the placement chooses. */
+  /**
+   * Returns the node that the plan chose for a new replica. Returns undefined after a failed start, so that
+   * the placer chooses.
+   */
   #plannedNode({ id }: DesiredReplica): string | undefined {
     const { target, rollout, memory } = this.#situation;
     const isFirstTry = rollout.phase === "rolling" && memory.failureOf(`start ${id}`) === undefined;
@@ -344,8 +376,9 @@ export class StartPlan {
 }
 
 /**
- * Returns the id of a live node that holds the mirrored volumes of a new replica, but can start nothing. Undefined if a replica still
- * uses them, or if they may not fail over. `instances` and `templates` are those of the application.
+ * Returns the id of a live node that is the primary of a new replica's mirrored volumes, but cannot start any
+ * workload. Returns undefined if a replica still uses the volumes, or if they may not fail over. `instances`
+ * and `templates` belong to the replica's application.
  */
 export function ailingHolder(
   template: VmSpawnRequest,
@@ -368,16 +401,22 @@ export function ailingHolder(
     : undefined;
 }
 
-/** Reports whether pinned folders keep a replica on the node of its predecessor, which has the template `earlier`. */
+/**
+ * Returns whether pinned directories keep a replica on the node of its predecessor. `earlier` is the
+ * predecessor's template.
+ */
 export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
   const template = release.service!.template!;
   const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
     namedNode(template) === undefined;
-  // Further replicas follow the first one, or get a node of their own.
+  // Only the first replica is tied to its predecessor's node, and the others follow it. With `onePerNode`,
+  // each replica stays on its own node.
   return stays && (slot === 1 || (template.onePerNode && earlier.onePerNode));
 }
 
-/** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
+/**
+ * Returns the spawn request for a replica. `revision` is the key of the revision that contains `services`.
+ */
 export function replicaRequest(
   replica: DesiredReplica,
   { application, applicationId, revision, services, imageDigest, healthIsOptional }: {
@@ -416,9 +455,12 @@ export function replicaRequest(
 }
 
 /**
- * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`
- * and is not rolled, or would listen in the same network, all of the service. For a global replica, only its node counts.
- * `templates` has their templates by workload id, because a published request may lack mounts.
+ * Returns the replicas in `others` that must stop before `replica` starts. These are the replicas that use
+ * its data. All replicas of its service must stop if they would listen in the same network namespace, or if
+ * the service has `stopFirst` and no rolling update. For a global replica, only its own node is considered.
+ *
+ * `templates` has the templates of `others` by workload id, because a published spawn request may omit
+ * mounts.
  */
 export function inTheWay(
   replica: DesiredReplica,
@@ -426,7 +468,7 @@ export function inTheWay(
     application: string;
     others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
-    /** See `AppRevision.shared_data`. */
+    /** Pairs of new and earlier services that write to the same files. See `AppRevision.shared_data`. */
     sharedData?: readonly SharedData[];
     isRolled: boolean;
   },
@@ -442,7 +484,8 @@ export function inTheWay(
     const isReplaced =
       ((service!.stopFirst && !isRolled) || (sharesPorts && theirs?.networkMode === networkMode)) &&
       sourceRequest?.replica?.service === service!.name;
-    // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
+    // Replicas in the same slot share the anonymous volumes that their image declares. Also, a changed host
+    // path can still resolve to the same directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       [sourceRequest, theirs!].map(asRealPaths).some(hasData);
     const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
@@ -461,13 +504,19 @@ export function sharesMounts(
   );
 }
 
-/** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */
+/**
+ * Returns whether two workloads have a volume in common, or can write to the same files in pinned
+ * directories.
+ */
 export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
     commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
 }
 
-/** Like {@linkcode shareData}, but of a covered folder only the paths count to which both can write. */
+/**
+ * Like {@linkcode shareData}, but a shared managed directory counts only if both workloads can write to the
+ * same paths in it.
+ */
 export function shareFiles(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return shareData(asRealPaths(a), asRealPaths(b));
 }
