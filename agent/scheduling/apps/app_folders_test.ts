@@ -3,7 +3,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { AppFoldersSchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
-import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
+import { AppFolders, type AppFoldersOptions, requireCurrentVolumes } from "./app_folders.ts";
 
 const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
 
@@ -52,4 +52,20 @@ Deno.test("an application has a limited number of folders", () => {
     () => after({ excluded: Array.from({ length: MAX_FOLDERS }, (_, at) => `/${at}`) }),
     /more than 1024/,
   );
+});
+
+Deno.test("an application cannot start on a volume that another one has migrated back to Docker", () => {
+  const returned = new Map([["shop", create(AppFoldersSchema, { outdated: { shop_media: "old" } })]]);
+  const deploy = (volume: string, { id }: { id: string }) =>
+    requireCurrentVolumes(
+      [volume],
+      fake<Parameters<typeof requireCurrentVolumes>[1]>({
+        own: "blog",
+        store: { allFolders: () => returned },
+        volumeRecords: { holders: () => [{ id }] },
+      }),
+    );
+  assert.throws(() => deploy("shop_media", { id: "old" }), /"shop" has migrated this volume back to Docker/);
+  deploy("shop_media", { id: "created again" });
+  deploy("blog_data", { id: "old" });
 });
