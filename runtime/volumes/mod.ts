@@ -1,7 +1,8 @@
 /**
- * The volumes on this node's disk ({@linkcode VolumeStore}), and their mounts in containers (`container_mounts.ts`).
- * Programs in a sandbox copy and archive their files (`rsync.ts`, `file_tools.ts`).
- * Which node's copy of a volume is current is decided in agent/storage/volumes.
+ * The volumes on this node's disk ({@linkcode VolumeStore}), and their mounts in containers
+ * (`container_mounts.ts`). Sandboxed programs copy and archive the volumes' files (`rsync.ts`,
+ * `file_tools.ts`). The code that decides which node's copy of a volume is current is in
+ * agent/storage/volumes.
  */
 
 import { readdir } from "node:fs/promises";
@@ -24,15 +25,15 @@ import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 export const VOLUMES_DIR = "volumes";
 
 /**
- * Name of the file that marks a received volume as still owned by the sender. It contains the sender's node id, and is removed
- * after the handover, see `TakenVolumes`.
+ * Name of the file that marks a received volume as still owned by the sender. The file contains the sender's
+ * node id, and is removed after the handover; see `TakenVolumes`.
  */
 export const TAKEN_FROM_FILE = "taken-from";
 
-/** Prefix of directories whose removal is incomplete; no valid name begins with it. */
+/** Name prefix of volume directories that are being deleted. No valid volume name begins with it. */
 const REMOVED = ".removed-";
 
-/** A flag of a copy. It is stored as an empty file, so that it can be set on a full disk. */
+/** A flag of a volume copy. Each flag is stored as an empty file, so that it can be set on a full disk. */
 export type VolumeMark = "released" | "leased" | "mirrored" | "single";
 
 /** Identity of a node's copy of a volume. */
@@ -45,12 +46,15 @@ export interface VolumeCopy {
   epoch: number;
 }
 
-/** Description of a volume, stored next to its data. */
+/** Metadata of a volume, stored next to the volume's data. */
 export interface StoredVolume {
   name: string;
-  /** Absent for an anonymous volume, and if the description is damaged. */
+  /**
+   * Identity of this node's copy of the volume. Absent for an anonymous volume, and if the metadata is
+   * damaged.
+   */
   copy?: VolumeCopy;
-  /** Creation time of the copy, milliseconds since the epoch. */
+  /** Creation time of this node's copy of the volume, in milliseconds since the epoch. */
   createdAtMs: number;
   /** Name or id of the last workload that mounted the volume; empty before the first mount. */
   workload: string;
@@ -58,21 +62,24 @@ export interface StoredVolume {
   target: string;
   /** Id of the node that sent this copy and still owns the volume; absent if this node owns it. */
   takenFrom?: string;
-  /** Whether the copy was restored from a backup, and has never been the current one. {@linkcode VolumeStore.put} resets it. */
+  /**
+   * Whether this copy was restored from a backup, and has never been the volume's current copy. {@linkcode
+   * VolumeStore.put} resets the flag.
+   */
   isProvisional?: boolean;
-  /** Whether this node has allowed another one to take the volume. */
+  /** Whether this node has allowed another node to take over the volume. */
   isReleased?: boolean;
-  /** Whether this node has proposed that the volume be held under a lease. */
+  /** Whether this node has proposed to the cluster that serving the volume requires a lease. */
   isLeased?: boolean;
-  /** Whether its data is, or may be, in a disk image. That is mounted at its data path. */
+  /** Whether the volume's data is, or may be, in a disk image, which is mounted at the volume's data path. */
   isMirrored?: boolean;
-  /** Whether that image is meant to have no mirrors. */
+  /** Whether the volume's disk image is meant to have no mirrors. */
   isSingle?: boolean;
 }
 
 /**
- * The volumes of a node. Each has a directory with its description and data. There is no other state, so a reinstalled agent
- * finds them again.
+ * The volumes of a node. Each volume is a directory with metadata and data. There is no other state, so a
+ * reinstalled agent finds the volumes again.
  */
 export class VolumeStore {
   /** `dir` is the absolute path of the directory with all volumes. */
@@ -100,10 +107,11 @@ export class VolumeStore {
     return await isDirectory(this.path(name)) ? await this.read(name) : undefined;
   }
 
-  /** Creates a volume without data, or updates the description of an existing one. */
+  /** Creates a volume without data, or updates the metadata of an existing volume. */
   async put({ name, copy, createdAtMs, workload, target }: StoredVolume): Promise<void> {
     const path = this.path(name);
-    // Mode 0700 prevents access by other users of the host, whose ids can coincide with those of file owners in the volume.
+    // Mode 0700 keeps out other users of the host, whose ids can coincide with the ids of file owners in the
+    // volume.
     await makeDirectory(this.dir, { mode: 0o700 });
     await makeDirectory(path, { mode: 0o700 });
     await writeAtomically(
@@ -112,7 +120,7 @@ export class VolumeStore {
     );
   }
 
-  /** Sets or removes a mark of an existing volume. Resolves when that is on the disk. */
+  /** Sets or clears a flag of an existing volume. Resolves when the change is on disk. */
   async mark(name: string, mark: VolumeMark, isSet: boolean): Promise<void> {
     const path = `${this.path(name)}/${mark}`;
     if (isSet) await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
@@ -121,8 +129,9 @@ export class VolumeStore {
   }
 
   /**
-   * Creates a volume atomically and durably: `fill` creates the directory `data` in a temporary directory, which is then renamed. Throws
-   * `already-exists`. With `isSynced`, `fill` has synced its files, which saves the programs that would list them.
+   * Creates a volume atomically and durably: `fill` creates the directory `data` in a temporary directory,
+   * which is then renamed. Throws `already-exists`. Set `isSynced` if `fill` syncs its own files, which
+   * avoids walking the tree to sync them.
    */
   async create(
     volume: StoredVolume,
@@ -135,7 +144,8 @@ export class VolumeStore {
       `Cannot create volume "${volume.name}": it exists already`,
     );
     if (await isDirectory(path)) throw refusal;
-    // Has the prefix of removed volumes, so that `clean` deletes the directory if the creation is interrupted.
+    // The temporary directory has the prefix of removed volumes, so that `clean` deletes it if the creation
+    // is interrupted.
     const draft = `${this.dir}/${REMOVED}${crypto.randomUUID()}`;
     await makeDirectory(draft, { mode: 0o700 });
     try {
@@ -147,7 +157,8 @@ export class VolumeStore {
       await Deno.remove(draft, { recursive: true });
       throw await isDirectory(path) ? refusal : error;
     }
-    // Otherwise, the volume could have its old name after a power failure, and be deleted as an interrupted creation.
+    // Sync the rename. Otherwise, the directory could have its temporary name after a power failure, and be
+    // deleted as an interrupted creation.
     await syncDirectory(this.dir);
   }
 
@@ -160,7 +171,7 @@ export class VolumeStore {
     await syncDirectory(this.dir);
   }
 
-  /** Deletes a volume and its data, if it exists. It must not be mounted. */
+  /** Deletes a volume and its data, if it exists. The volume must not be mounted. */
   async remove(name: string): Promise<void> {
     await (await this.hide(name))();
   }
@@ -170,7 +181,7 @@ export class VolumeStore {
     return this.hideDirectory(this.path(name));
   }
 
-  /** Like {@linkcode hide}, for any directory beside the volumes. */
+  /** Like {@linkcode hide}, but for any directory inside the volumes directory. */
   async hideDirectory(path: string): Promise<() => Promise<void>> {
     const removed = `${this.dir}/${REMOVED}${crypto.randomUUID()}`;
     try {
@@ -191,7 +202,10 @@ export class VolumeStore {
     };
   }
 
-  /** Reads the description of a volume in the directory `dir`. Replaces damaged values by defaults, so that the data can still be used. */
+  /**
+   * Reads a volume's metadata from the directory `dir`. Replaces damaged values with defaults, so that the
+   * data can still be used.
+   */
   async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
     const [text, files = []] = await Promise.all([
       readIfExists(`${dir}/volume.json`),

@@ -4,18 +4,21 @@ import { isSystemPath, isWithin } from "./names.ts";
 export interface HostMount {
   id: string;
   parentId: string;
-  /** Device of the file system, `MAJOR:MINOR`, and the directory in it that is mounted. */
+  /**
+   * Device number of the file system, as `MAJOR:MINOR`. `root` is the mounted directory within that file
+   * system.
+   */
   device: string;
   root: string;
   /** The mount point. */
   path: string;
   /** Type of the file system. */
   type: string;
-  /** What is mounted, such as a device. */
+  /** Source of the mount, such as the path of a device. */
   source: string;
-  /** The first is `ro` or `rw`. */
+  /** Options of the mount. The first option is `ro` or `rw`. */
   options: string[];
-  /** Those of the file system. */
+  /** Options of the mounted file system (superblock options). */
   superOptions: string[];
   isUnbindable: boolean;
 }
@@ -49,24 +52,33 @@ export function parseMountTable(text: string): HostMount[] {
   });
 }
 
-/** Returns the mount that contains a path, followed by those below the path. Goes by the text of the paths alone. */
+/**
+ * Returns the mount that contains a path, followed by the mounts below the path. Compares paths as text only,
+ * without resolving symbolic links.
+ */
 export function mountsAt(path: string, all: readonly HostMount[] = readMountTable()): HostMount[] {
   const table = all.toSorted((a, b) => a.path.length - b.path.length);
   const above = table.filter((mount) => isWithin(path, mount.path));
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }
 
-/** Reports whether a mount is the one that lies beneath a covered folder; see runtime/covers/layers.ts. Any user can choose that type. */
+/**
+ * Returns whether a mount is the failing mount of a managed directory: the lower layer, on which every access
+ * fails. Also checks that root owns the mount, because any user can mount FUSE with this type.
+ */
 export function isFailingMount({ type, superOptions }: HostMount): boolean {
   return type.startsWith("fuse.cover_") && superOptions.includes("user_id=0");
 }
 
-/** Reports whether the path of a mount leads elsewhere, because something was mounted on it or on a folder around it. */
+/**
+ * Returns whether a mount is hidden, because something else was mounted on its mount point or on an ancestor
+ * directory.
+ */
 export function isHidden(mount: HostMount, table: readonly HostMount[]): boolean {
   const below = new Set([mount]);
   for (const { parentId } of below) below.add(table.find(({ id }) => id === parentId) ?? mount);
   const chain = [...below];
-  // A mount on "/" does not change the root of a process.
+  // Ignore mounts on "/", because they do not change the root directory of a process.
   return table.some((other) => {
     const at = chain.findIndex(({ id }) => id === other.parentId);
     return at >= 0 && !below.has(other) && other.path !== "/" &&
@@ -86,22 +98,25 @@ export function mountId(fd: number): string {
   return /^mnt_id:\s*(\d+)$/m.exec(Deno.readTextFileSync(`/proc/self/fdinfo/${fd}`))![1];
 }
 
-/** Reports whether setuid bits or device files have an effect on a mount. One that is unknown counts as such. */
+/** Returns whether setuid bits or device files take effect on a mount. Returns true for an unknown mount. */
 export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
   return !mount?.options.includes("nosuid") || !mount.options.includes("nodev");
 }
 
-/** A covered folder. */
+/** A managed directory, as it appears in the mount table. */
 export interface MountedCover {
   path: string;
   application: string;
-  /** The mount on which every access fails. */
+  /** The lower mount, on which every access fails. It is exposed while the files are unavailable. */
   failing: HostMount;
-  /** The mount of the live files; absent while they are away. */
+  /** The upper mount with the actual files. Absent while the files are unavailable on this node. */
   live?: HostMount;
 }
 
-/** Returns the covered folders in a mount table, except those that a later mount hides. Touches none of them. */
+/**
+ * Returns the managed directories in a mount table, except for any that a later mount hides. Does not access
+ * the directories.
+ */
 export function mountedCovers(table = readMountTable()): MountedCover[] {
   return table.filter(isFailingMount).map((failing) => ({
     path: failing.path,
@@ -111,12 +126,18 @@ export function mountedCovers(table = readMountTable()): MountedCover[] {
   })).filter(({ failing, live = failing }) => !isHidden(live, table));
 }
 
-/** Tells a live mount from a disk that was mounted on a failing mount. A volume's files are never the root of their file system. */
+/**
+ * Returns whether a mount on top of a failing mount may be a managed directory's live mount, and not a disk
+ * that someone mounted there. A volume's files are never the root of their file system.
+ */
 export function mayBeLive(mount: HostMount): boolean {
   return mount.root !== "/" && !honorsSetuidOrDevices(mount);
 }
 
-/** Reports whether a bind mount of the real path `source` needs the files of a cover. One of all of `/` only watches the machine. */
+/**
+ * Returns whether a bind mount of the host path `source` needs the files of a managed directory. Bind mounts
+ * of system paths such as `/` do not, because they only serve to monitor the machine.
+ */
 export function needsCover(source: string, { path }: Pick<MountedCover, "path">): boolean {
   return !isSystemPath(source) && (isWithin(source, path) || isWithin(path, source));
 }

@@ -2,9 +2,12 @@ import { posix } from "node:path";
 
 /** Valid names of volumes, as in Docker but with a maximum length. */
 const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
-/** Length to which a name is truncated before a time is appended, in characters. */
+/** Length to which a volume's name is truncated before a timestamp is appended, in characters. */
 const MAX_STEM_LENGTH = 112;
-/** Maximum length of a generated name, characters. It stays whole in a {@linkcode divergedName}. */
+/**
+ * Maximum length of a generated volume name, in characters. Such a name is not truncated in a {@linkcode
+ * divergedName}.
+ */
 export const MAX_GENERATED_LENGTH = MAX_STEM_LENGTH - "-diverged".length;
 
 /** Description of valid names, for error messages. */
@@ -26,17 +29,19 @@ export function isNamedAfter(application: string, name: string): boolean {
   return name.startsWith(`${application}_`) || name.startsWith(`${application}.`);
 }
 
-/** Returns the part of a node's id that the names of volumes have. */
+/** Returns the prefix of a node's id that is used in volume names. */
 export function shortNodeId(nodeId: string): string {
   return nodeId.slice(0, 8);
 }
 
-/** Returns the common suffix of the names of the volumes that global services have on a node. */
+/** Returns the name suffix of the volumes that global services have on a node. */
 export function nodeSuffix(nodeId: string): string {
   return `.${shortNodeId(nodeId)}`;
 }
 
-/** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
+/**
+ * Returns `NAME-YYYYMMDD-HHMMSS`, with the time in UTC. A volume's older data is set aside under such a name.
+ */
 export function nameWithTime(name: string, atMs: number): string {
   const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
   return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
@@ -53,7 +58,10 @@ export function isNameWithTime(other: string, { name, sinceMs }: { name: string;
     other >= nameWithTime(name, sinceMs);
 }
 
-/** Returns `NAME-diverged-YYYYMMDD-HHMMSS`, the name of a mirror that was set aside because it has writes that its volume lacks. */
+/**
+ * Returns `NAME-diverged-YYYYMMDD-HHMMSS`, the name of a mirror that was set aside because it has writes that
+ * the volume's current copy lacks.
+ */
 export function divergedName(name: string, atMs: number): string {
   const suffix = "-diverged";
   return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
@@ -64,7 +72,10 @@ export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
 }
 
-/** Returns `NAME-previous-YYYYMMDD-HHMMSS`, the name of the content that an anonymous volume had before `down` renewed it. */
+/**
+ * Returns `NAME-previous-YYYYMMDD-HHMMSS`, the name under which the old content of an anonymous volume is
+ * kept when `down` resets the volume.
+ */
 export function previousName(name: string, atMs: number): string {
   const suffix = "-previous";
   return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
@@ -81,7 +92,7 @@ export function setAsideFrom(name: string): string | undefined {
   return name.match(/^(.+?)((-diverged)?-\d{8}-\d{6})+$/)?.[1];
 }
 
-/** Name of the file or folder in an image that an `ImageMount` shows. */
+/** Name of the file or directory in an image that an `ImageMount` mounts. */
 export const IMAGE_ENTRY = "content";
 
 /** Maximum number of mounts of a container, besides its default mounts. A request beyond the limit gets `invalid_argument`. */
@@ -91,11 +102,17 @@ const MAX_TARGET_LENGTH = 1_024;
 /** Paths at and below which nothing can be mounted, except for /dev/shm. */
 const RESERVED = ["/proc", "/sys", "/dev"];
 
-/** Files of the kernel's directories that a file of the node can replace. Those in /proc are the ones that runc permits. */
+/**
+ * Matches the files in /proc and /dev over which a host file may be mounted. The files in /proc are the ones
+ * that runc permits.
+ */
 const REPLACEABLE =
   /^\/(proc\/(cpuinfo|diskstats|meminfo|stat|swaps|uptime|loadavg|slabinfo|net\/dev)|dev\/(log|u?random))$/;
 
-/** Paths of the node that tell nothing about it but its time zone. Every container can mount them, always read-only. */
+/**
+ * Host paths that reveal nothing about the host except its time zone. Every container can mount them, always
+ * read-only.
+ */
 export const PUBLIC_PATHS = [
   "/etc/localtime",
   "/etc/timezone",
@@ -106,7 +123,7 @@ export const PUBLIC_PATHS = [
   "/dev/urandom",
 ];
 
-/** Reports whether a normalized path is a folder or lies in it. */
+/** Returns whether a normalized path is equal to a directory or inside it. */
 export function isWithin(path: string, folder: string): boolean {
   return `${path}/`.startsWith(posix.join(folder, "/"));
 }
@@ -121,7 +138,7 @@ export function isKernelPath(path: string): boolean {
   return kernelDirectory(path) !== undefined;
 }
 
-/** Reports whether a path of the node belongs to its operating system, and thus holds no data of a workload. */
+/** Returns whether a host path belongs to the operating system, and thus holds no data of a workload. */
 export function isSystemPath(path: string): boolean {
   const folders = [...PUBLIC_PATHS, "/lib/modules", "/usr/lib/modules", "/etc/machine-id"];
   return ["/", "/dev/shm", "/run", "/var/run"].includes(path) ||
@@ -129,7 +146,10 @@ export function isSystemPath(path: string): boolean {
     isKernelPath(path) || folders.some((folder) => isWithin(path, folder));
 }
 
-/** Splits a path in the data of a volume; `subpath` is empty for all of it. Returns undefined for other paths. */
+/**
+ * Splits a path inside a volume into the volume's data directory and a subpath, which is empty for the whole
+ * volume. Returns undefined for paths outside of volumes.
+ */
 export function volumePart(
   path: string,
   volumesDir: string,
@@ -140,8 +160,9 @@ export function volumePart(
 }
 
 /**
- * Validates a mount path in a container. Returns the reason if nothing can be mounted there; undefined if the path is valid. `source`
- * is that of a bind mount: /sys and /dev can be the node's, but not files of a workload, which runtimes would trust.
+ * Validates a mount path in a container. Returns the reason if nothing can be mounted there, or undefined if
+ * the path is valid. `source` is the host path of a bind mount. Paths in /sys and /dev may come from the same
+ * path on the host, but not from a workload's files, because runtimes would trust these files.
  */
 export function targetProblem(path: string, source?: string): string | undefined {
   if (!path.startsWith("/") || /\p{Cc}/u.test(path)) return "it is not an absolute path";
@@ -156,13 +177,22 @@ export function targetProblem(path: string, source?: string): string | undefined
   return reserved === undefined ? undefined : `${reserved} belongs to the kernel`;
 }
 
-/** Returns the directory of the kernel's files that contains a path at which nothing can be mounted; undefined for other paths. */
+/**
+ * Returns /proc, /sys or /dev if the path is in that directory, where nothing can normally be mounted.
+ * Returns undefined for other paths, including /dev/shm.
+ */
 export function kernelDirectory(path: string): string | undefined {
   if (isWithin(path, "/dev/shm")) return undefined;
   return RESERVED.find((each) => path === each || path.startsWith(`${each}/`));
 }
 
-/** Name of the folders that keep the originals of covered folders. */
+/**
+ * Name of the directory that keeps the old directories, which were set aside when they were converted to
+ * managed directories.
+ */
 export const ORIGINALS = ".hypercore-originals";
-/** Entries at the top of a file system that are not the user's, and so stay there when its folder is covered. */
+/**
+ * Entries at the top of a file system that do not belong to the user. They stay in place when the mount point
+ * is converted to a managed directory.
+ */
 export const DISK_ENTRIES = ["lost+found", ORIGINALS];

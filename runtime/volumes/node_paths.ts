@@ -1,4 +1,4 @@
-/** Which files and folders of the node a container can mount. Nothing here changes them. */
+/** Decides which host files and directories a container can mount. Nothing in this file modifies them. */
 
 import { posix } from "node:path";
 import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowlist.ts";
@@ -11,18 +11,18 @@ import { awayError } from "./foreign_covers.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;
-/** Links that the operating system makes, such as /lib, /var/run and /etc/localtime. */
+/** Matches symbolic links that the operating system creates, such as /lib, /var/run and /etc/localtime. */
 const SYSTEM_LINK = /^\/([^/]+|var\/[^/]+|(etc|usr|proc|sys|dev)\/.+)$/;
 
-/** Types of file systems that have no ID-mapped mounts. */
+/** Matches the types of file systems that do not support ID-mapped mounts. */
 const UNMAPPABLE = /^(nfs4?|cifs|smb3|9p|fuse(blk)?(\..+)?|ramfs)$/;
 
 type Source = Pick<BindMount, "source" | "isReadOnly" | "createsSource">;
 
-/** Why no filter of system calls can keep a container from creating setuid files. */
+/** The reason why a seccomp filter cannot prevent a container from creating setuid files. */
 export type FilterObstacle = "SYS_ADMIN" | "its seccomp profile" | "its runtime";
 
-/** The properties of a container that decide whether it can use a path of the node. */
+/** The properties of a container that decide whether it can use a host path. */
 export interface Containment {
   obstacle?: FilterObstacle;
   hasUserNamespace?: boolean;
@@ -30,8 +30,9 @@ export interface Containment {
 }
 
 /**
- * Returns bind mounts with sources that have no symbolic links, if all could be mounted now. Leaves out public files that this node
- * lacks. Throws `precondition`, with one command for all that is not allowed. The paths can change until `FolderMounts` opens them.
+ * Returns the bind mounts with symbolic links in their sources resolved, provided that all of them could be
+ * mounted now. Omits public files that this node lacks. Throws `precondition`, with a single command that
+ * allows all missing paths. The paths can still change until they are opened at the container's start.
  */
 export async function resolveSources<M extends Source>(
   mounts: readonly M[],
@@ -54,7 +55,10 @@ export async function missingEntries(
   return [...new Set((await locate(mounts, allowed)).refused.map(pathEntry))];
 }
 
-/** Returns the real path of each mount and the access that it needs, and those of them that are not allowed. */
+/**
+ * Resolves the source of each mount, and determines the access that it needs. `refused` lists the mounts that
+ * the allowlist does not permit.
+ */
 async function locate<M extends Source>(mounts: readonly M[], allowed: readonly AllowedPath[]) {
   const found = [];
   for (const mount of mounts) {
@@ -68,7 +72,10 @@ async function locate<M extends Source>(mounts: readonly M[], allowed: readonly 
   return { found, refused };
 }
 
-/** Throws `precondition` if a container with this containment cannot use one of these results of {@linkcode resolveSources}. */
+/**
+ * Throws `precondition` if a container with these properties cannot use one of the mounts, which must be
+ * results of {@linkcode resolveSources}.
+ */
 export async function checkContainment(
   mounts: readonly Source[],
   { allowed, obstacle, hasUserNamespace, isVm }: Containment & { allowed: readonly AllowedPath[] },
@@ -82,22 +89,23 @@ export async function checkContainment(
   }
 }
 
-/** Returns those of these paths that can be mounted, and are more than an empty folder. */
+/** Returns the paths that can be mounted and are not empty directories. */
 export async function findSources(
   paths: readonly string[],
   allowed: readonly AllowedPath[],
 ): Promise<string[]> {
   const found = [];
   for (const path of paths.slice(0, MAX_MOUNTS)) {
-    const [mount] = await resolveSources([{ source: path, isReadOnly: true }], allowed).catch(() => []); // admission reports why
+    const [mount] = await resolveSources([{ source: path, isReadOnly: true }], allowed).catch(() => []); // admission reports the reason later
     if (mount !== undefined && !await isEmptyDirectory(mount.source)) found.push(path);
   }
   return found;
 }
 
 /**
- * Returns the outermost allowed path that gives an access to a normalized path, by its text alone. That is safe only if no symbolic
- * link is followed in either: a workload can replace any directory below an allowed folder, even another allowed one.
+ * Returns the outermost allowlist path that grants the requested access to a normalized path. Compares the
+ * paths as text only. This is safe only if no symbolic link is followed in either path, because a workload
+ * can replace any directory below an allowed directory, even one that is itself allowed.
  */
 export function allowedFolder(
   { path, access }: AllowedPath,
@@ -111,12 +119,15 @@ export function allowedFolder(
   return around.every(({ isForeign }) => isForeign) ? undefined : around.map((each) => each.path).sort()[0];
 }
 
-/** Reports whether a container could write setuid files through a mount, and the node has not accepted that. */
+/**
+ * Returns whether a container could write setuid files through a mount, although the allowlist does not
+ * permit that with `:suid`.
+ */
 export function needsSetuidGuard(
   { source: path, isReadOnly }: Source,
   { allowed, obstacle }: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle | undefined },
 ): boolean {
-  // Not every runtime locks the options of a mount.
+  // With SYS_ADMIN, a read-only mount counts as writable, because not every runtime prevents a remount.
   return (!isReadOnly || obstacle === "SYS_ADMIN") &&
     allowedFolder({ path, access: "suid" }, allowed) === undefined;
 }
@@ -133,15 +144,21 @@ function checkSetuid(
   if (paths.length > 0) throw setuidRefusal(paths, options.obstacle);
 }
 
-/** Reports whether setuid bits or devices have an effect in a resolved mount's source, or in the allowed folder around it. */
+/**
+ * Returns whether setuid bits or device files take effect in a resolved mount's source, or in the allowed
+ * directory that contains it.
+ */
 export function honorsSetuid({ source: path, isReadOnly }: Source, allowed: readonly AllowedPath[]): boolean {
   const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, allowed) ?? path;
   return [mountsAt(folder)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
 }
 
-/** Reports whether a container creates files through a mount, which must not get the host ids of its user namespace. */
+/**
+ * Returns whether a mount must be ID-mapped, because the container creates files through it that must not be
+ * owned by the host ids of its user namespace.
+ */
 export function needsOwners({ source, isReadOnly }: Source): boolean {
-  // /run is a tmpfs, which cannot translate owners before Linux 6.3.
+  // /run and /dev/shm are exempt, because a tmpfs cannot be ID-mapped before Linux 6.3.
   return !isReadOnly && !isSystemPath(source) && !["/run", "/dev/shm"].some((each) => isWithin(source, each));
 }
 
@@ -158,7 +175,7 @@ function checkOwners(mounts: readonly Source[]): void {
   }
 }
 
-/** Returns the error for paths in which a container could leave setuid files that work on the node. */
+/** Returns the error for host paths in which a container could create setuid files that work on the host. */
 export function setuidRefusal(paths: readonly string[], obstacle: FilterObstacle): RuntimeError {
   const command = allowCommand(...paths.map((path) => pathEntry({ path, access: "suid" })));
   return mountRefusal(
@@ -175,7 +192,10 @@ export function mountRefusal(source: string, reason: string, cause?: unknown): R
   return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, { cause });
 }
 
-/** Returns paths without their symbolic links, to compare them. What cannot be resolved stays as it is. */
+/**
+ * Resolves the symbolic links in paths, so that the paths can be compared. A path that cannot be resolved is
+ * returned unchanged.
+ */
 export async function realPaths(paths: readonly string[]): Promise<string[]> {
   const found = [];
   for (const path of paths) {
@@ -184,7 +204,10 @@ export async function realPaths(paths: readonly string[]): Promise<string[]> {
   return found;
 }
 
-/** Throws `unavailable` if one of these paths is at, in or around a covered folder whose files are away. */
+/**
+ * Throws `unavailable` if one of these paths is, contains or is inside a managed directory whose files are
+ * currently not on this node.
+ */
 export async function requireLiveFiles(paths: readonly string[]): Promise<void> {
   const away = mountedCovers().filter(({ live }) => live === undefined);
   const sources = away.length > 0 ? await realPaths(paths) : [];
@@ -192,7 +215,10 @@ export async function requireLiveFiles(paths: readonly string[]): Promise<void> 
   if (cover !== undefined) throw awayError(cover);
 }
 
-/** Resolves the symbolic links in a path, whose end may be missing. Throws `precondition` for a link in an allowed folder. */
+/**
+ * Resolves the symbolic links in a path, whose last components may be missing. Throws `precondition` for a
+ * link inside an allowed directory, where a workload could have created it.
+ */
 export async function follow(
   source: string,
   allowed: readonly AllowedPath[],
@@ -224,8 +250,9 @@ export async function follow(
 }
 
 /**
- * Reports whether a link can be trusted although workloads may mount this path. Whoever can write to all of / or /etc controls the
- * node anyway.
+ * Returns whether a symbolic link can be trusted although workloads may mount the allowed path `path`. System
+ * links are trusted even below a writable / or /etc, because anyone who can write there controls the node
+ * anyway.
  */
 function mayFollow(link: string, { path, access }: AllowedPath): boolean {
   if (!isWithin(link, path) || (path === "/" && access === "ro")) return true;

@@ -7,11 +7,11 @@ import { follow } from "./node_paths.ts";
 import { mountsAt } from "./mount_table.ts";
 
 export interface NodeSourcesOptions {
-  /** The agent's data directory, which is never read. */
+  /** The agent's data directory, which must never be the source of a copy. */
   dataDir: string;
 }
 
-/** Reads the folders of the node that become volumes. Only root may choose them. */
+/** Copies host directories that are converted to volumes. Only root may choose these directories. */
 export class NodeSources {
   readonly #options: NodeSourcesOptions;
 
@@ -19,7 +19,10 @@ export class NodeSources {
     this.#options = options;
   }
 
-  /** Returns the copy of a folder. Throws `precondition` if its path has a symbolic link, which may have appeared since the user agreed. */
+  /**
+   * Returns an operation that copies a host directory. Throws `precondition` if the path contains a symbolic
+   * link, which may have been created after the user confirmed the path.
+   */
   async copy(
     { path }: { path: string },
     options: Pick<LiveCopyOptions, "target" | "onProgress">,

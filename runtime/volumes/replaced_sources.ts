@@ -1,6 +1,7 @@
 /**
- * Finds the mounts of a running container whose source path now leads to other files. A bind mount stays with the file that it was made
- * of, whatever happens to the path. The kernel's mount tables tell which file that is, so nothing has to be stored at the start.
+ * Finds the mounts of a running container whose source path now leads to different files. A bind mount keeps
+ * referring to the original file, whatever happens to the path. The kernel's mount tables identify that file,
+ * so nothing has to be stored when the container starts.
  */
 
 import { posix } from "node:path";
@@ -10,14 +11,14 @@ import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { type HostMount, isHidden, mountedCovers } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 
-/** What the kernel appends to the root of a mount whose file has no name any more. */
+/** Suffix that the kernel appends to the root of a mount whose file was deleted. */
 const DELETED = "//deleted";
-/** Time for looking at the files of one mount, whose file system may hang, in milliseconds. */
+/** Timeout for inspecting the files of one mount, whose file system may hang, in milliseconds. */
 const LOOK_MS = 2_000;
 
 /** A mount that a container was started with. */
 export interface RequestedMount {
-  /** Path on the node, without symbolic links. */
+  /** Host path, without symbolic links. */
   source: string;
   /** Path in the container. */
   target: string;
@@ -28,18 +29,24 @@ export interface RequestedMount {
   isInVolume: boolean;
 }
 
-/** What has become of the files that a container still has; see the message `ReplacedMount`. */
+/**
+ * What happened to the original source of a mount, which the container still uses; see the protobuf message
+ * `ReplacedMount`.
+ */
 export interface OldSource {
   cause: "deleted" | "renamed" | "hidden" | "unmounted";
   location: string;
 }
 
-/** See the message `ReplacedMount`. */
+/**
+ * A mount of a running container whose source path now leads to different files; see the protobuf message
+ * `ReplacedMount`.
+ */
 export interface ReplacedMount extends OldSource, Pick<RequestedMount, "source" | "target" | "isReadOnly"> {
   hasFiles: boolean;
 }
 
-/** The mounts of the node, and those of a container's task. */
+/** The mount tables of the host and of a container's task. */
 export interface MountTables {
   node: readonly HostMount[];
   task: readonly HostMount[];
@@ -47,13 +54,13 @@ export interface MountTables {
 
 /** The task of a running container. */
 interface Task extends MountTables {
-  /** Its root directory, such as /proc/PID/root. */
+  /** The task's root directory, such as /proc/PID/root. */
   root: string;
-  /** Milliseconds since the epoch. */
+  /** Start time of the task, in milliseconds since the epoch. */
   startedAtMs: number;
 }
 
-/** Returns those of these mounts whose source was replaced. */
+/** Returns the mounts whose source was replaced after the task started. */
 export async function findReplacedMounts(
   mounts: readonly RequestedMount[],
   task: Task,
@@ -72,30 +79,36 @@ async function examine(given: RequestedMount, task: Task): Promise<ReplacedMount
     compareFiles(`${task.root}${mount.mountPoint}`, { source, cause: old.cause }),
     old.cause === "renamed" && wasBindMount(source, { ...task, location: old.location }),
   ]);
-  // Files that cannot be read may still be data.
+  // If the old files cannot be read in time, assume that they contain data.
   const [files, isUnbound] = await untilAborted(looking, scope.signal).catch(() => ["some", false]);
   if (files === "same") return undefined;
   const cause = isUnbound ? "unmounted" : old.cause;
   return { source, target, isReadOnly, cause, location: old.location, hasFiles: files === "some" };
 }
 
-/** Compares the mount tables, without I/O. Returns undefined if the task has the file that is at the source now. */
+/**
+ * Compares the mount tables, without I/O, to find out what happened to a mount's original source. Returns
+ * undefined if the task has mounted the file that is currently at the source path.
+ */
 export function oldSourceOf(
   { source, mountPoint, isInVolume }: RequestedMount,
   { node, task }: MountTables,
 ): OldSource | undefined {
   const around = node.filter(({ path }) => isWithin(source, path));
   const present = visibleMount(source, node);
-  // An idle automount returns at the next access.
+  // An idle automount is not a replacement, because it is mounted again at the next access.
   if (present === undefined || present.type === "autofs") return undefined;
   const shows = (own: HostMount, mount: HostMount) =>
     own.device === mount.device && own.root === rootOf(source, mount);
-  // At any mount point, because a container can rename the directories above those.
+  // Accept a match at any mount point, because a container can rename the parent directories of its mount
+  // points.
   if (task.some((own) => shows(own, present))) return undefined;
   const own = task.find(({ path }) => path === mountPoint);
-  // A process that has changed its root directory does not list the mounts outside of that.
+  // The mount may be missing because the process has called chroot, and then does not list mounts outside of
+  // its new root.
   if (own === undefined) return undefined;
-  // The agent itself mounts and unmounts these file systems, and restarts their users.
+  // Ignore a remount of a volume or managed directory. The agent itself remounts these, and restarts the
+  // containers that use them.
   const isManaged = isInVolume || mountedCovers([...node]).some(({ path }) => isWithin(source, path));
   if (own.device !== present.device && isManaged) return undefined;
   if (around.some((mount) => shows(own, mount))) return { cause: "hidden", location: present.path };
@@ -107,7 +120,10 @@ export function oldSourceOf(
   return { cause: "renamed", location: holder ? pathOf(own.root, holder) : "" };
 }
 
-/** Replaces a source in a volume by its path in the managed directory, if this node has one for that volume. */
+/**
+ * If a mount's source is in a volume that backs a managed directory on this node, replaces the source with
+ * the corresponding path in that directory.
+ */
 function asOwnerKnowsIt(mount: RequestedMount, node: readonly HostMount[]): RequestedMount {
   const volume = mount.isInVolume ? visibleMount(mount.source, node) : undefined;
   if (volume === undefined) return mount;
@@ -124,7 +140,7 @@ function realMountPoint(mountPoint: string, { root, task }: Task): string {
     using point = opened.openInRoot(mountPoint);
     return Deno.readLinkSync(point.path);
   } catch {
-    return mountPoint; // the task has no such mount any more
+    return mountPoint; // the task no longer has this mount
   }
 }
 
@@ -151,8 +167,9 @@ function contains(mount: HostMount, { device, root }: Pick<HostMount, "device" |
 }
 
 /**
- * Reports whether the old source at `location` had been bind-mounted at `source`, and was unmounted. The mount tables show that like a
- * renaming, but a renaming changes the status time of a directory on the way to the source.
+ * Returns whether the old source at `location` had been bind-mounted at `source`, and was then unmounted. In
+ * the mount tables this looks like a rename, but a rename would have changed the ctime of a directory on the
+ * path to the source.
  */
 async function wasBindMount(
   source: string,
@@ -170,7 +187,11 @@ async function wasBindMount(
   return true;
 }
 
-/** Tells whether the mounted file is the source after all, as under another spelling, and otherwise whether it has data. */
+/**
+ * Compares the container's mounted file with the current source. Returns "same" if they are the same file
+ * after all, for example under another spelling. Otherwise returns whether the mounted file holds data that
+ * could be lost: "some" or "none".
+ */
 async function compareFiles(
   mounted: string,
   { source, cause }: Pick<ReplacedMount, "source" | "cause">,
@@ -181,8 +202,9 @@ async function compareFiles(
   if (old === undefined) return "none";
   if (old.dev === present?.dev && old.ino === present.ino) return "same";
   if (old.isDirectory) return cause === "deleted" || await isEmptyDirectory(mounted) ? "none" : "some";
-  // Editors save by replacing a file. Its old version only matters if it has changes that are newer than its successor.
-  // An empty file or a directory is no new version: it may stand in for a deleted database that only the container still has.
+  // Editors save by replacing a file, so the old version matters only if it is newer than the replacement. An
+  // empty file or a directory does not count as a new version: it may be a placeholder for a deleted database
+  // that only the container still has.
   const isSuperseded = cause === "deleted" && present?.isFile && present.size > 0 &&
     old.mtime! <= present.mtime!;
   return old.isFile && old.size > 0 && !isSuperseded ? "some" : "none";

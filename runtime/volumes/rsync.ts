@@ -14,10 +14,14 @@ const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
  * through a remote shell.
  */
 const SENDER = ["--server", "--sender", "-lHogDtpXrSe.LsfxCIvu", ...COMMON];
-/** Options that keep all metadata. With incremental recursion, rsync may never finish if a file with several names is deleted during the pass. */
+/**
+ * rsync options that preserve all metadata. Incremental recursion is disabled, because rsync may never finish
+ * if a file with several hard links is deleted during the pass.
+ */
 export const EXACT_COPY = [
   "-aHXS",
-  // ACLs are copied as the attributes that they are. With `--acls` of rsync 3.5.0, the group of a new sticky directory can lose its permissions.
+  // Copy ACLs as plain extended attributes. With `--acls` of rsync 3.5.0, the group of a new sticky directory
+  // can lose its permissions.
   "--filter=+x system.posix_acl_*",
   "--filter=-x system.*",
   "--no-inc-recursive",
@@ -25,7 +29,10 @@ export const EXACT_COPY = [
   ...COMMON,
 ];
 const RECEIVER = ["--blocking-io", "--delete", ...EXACT_COPY];
-/** Options for both ends of a compressed transfer. rsync sends holes as zeros, which the fastest regular level of zstd removes. */
+/**
+ * Options for both ends of a compressed transfer. rsync sends holes as zeros, which even the fastest regular
+ * level of zstd compresses away.
+ */
 const COMPRESSED = ["--compress-choice=zstd", "--compress-level=1"];
 
 /**
@@ -35,21 +42,28 @@ const COMPRESSED = ["--compress-choice=zstd", "--compress-level=1"];
 const RELAY = "sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'";
 const RECEIVE = /* sh */ 'exec 3<&0 4>&1 </dev/null >/dev/null; exec rsync "$@"';
 
-/** Exit code of rsync if it has copied all files but those that were deleted meanwhile. */
+/** Exit code of rsync if it has copied all files, except for some that were deleted during the transfer. */
 export const VANISHED = 24;
 /**
- * Exit codes of rsync if files changed during the transfer: some could not be read (23), or have vanished (24). If those had several
- * names, rsync copies all other files and then reports a protocol error (2).
+ * Exit codes of rsync if files changed during the transfer: some could not be read (23), or have vanished
+ * (24). If such a file had several hard links, rsync copies all other files and then reports a protocol error
+ * (2).
  */
 export const CHANGED = [2, 23, VANISHED];
-/** Exit code of the receiving rsync if the sender's has ended early. That also happens, rarely, while files change. */
+/**
+ * Exit code of the receiving rsync if the sending rsync exited early. In rare cases, this also happens
+ * because files change.
+ */
 export const BROKEN_OFF = 12;
-/** Number of attempts of a pass that breaks off while the workload runs. */
+/** Maximum number of attempts for an rsync pass that is interrupted while the workload is running. */
 export const LIVE_ATTEMPTS = 3;
-/** Timeout of `rsync --version`, milliseconds. */
+/** Timeout of `rsync --version`, in milliseconds. */
 const VERSION_MS = 60_000;
 
-/** A run of rsync: while the workload runs, after it has stopped, or once more after that, without comparing any content. */
+/**
+ * The kind of an rsync pass: `live` while the workload runs, `final` after it has stopped, and `attributes`
+ * after that, to fix metadata without comparing any content.
+ */
 type Pass = "live" | "final" | "attributes";
 
 /** Byte stream between the sender and the receiver of a pass. */
@@ -60,17 +74,24 @@ export interface PassStream {
 
 /** What the receiver asks of the sender in one pass. */
 export interface PassRequest {
-  /** Time from which changes are listed, milliseconds since the epoch by the sender's clock; zero in the first pass. */
+  /**
+   * Time from which changes are listed, in milliseconds since the epoch on the sender's clock. Zero in the
+   * first pass.
+   */
   sinceMs: number;
   /** Whether the workload has stopped. */
   isFinal: boolean;
-  /** Whether the files are compressed. The rsync of both nodes must be able to; see {@linkcode requireRsync}. */
+  /**
+   * Whether the transfer is compressed. The rsync on both nodes must support this; see {@linkcode
+   * requireRsync}.
+   */
   isCompressed: boolean;
 }
 
 /**
- * Asks the sender for a pass, which lasts until `signal` aborts. Yields once: the stream, and the
- * sender's time before it called {@linkcode sendFiles}, in milliseconds since the epoch. Ends when the sender has finished.
+ * Asks the sending node for one rsync pass, which lasts until `signal` aborts. Yields once, with the stream
+ * and the sender's time before it called {@linkcode sendFiles}, in milliseconds since the epoch. Ends when
+ * the sender has finished.
  */
 export type OpenPass = (
   request: PassRequest,
@@ -89,8 +110,9 @@ export async function sendFiles(
   peer: PassStream,
   { sinceMs, isFinal, isCompressed, signal }: PassRequest & { signal: AbortSignal },
 ): Promise<void> {
-  // Only the first write to a memory-mapped page updates the file's times. After the flush, the next write updates them again.
-  // No write follows the final pass, in which the flush would only make the stopped workload wait for other programs.
+  // Flush first: only the first write to a memory-mapped page updates the file's times, and after a flush the
+  // next write updates them again. The final pass needs no flush, because no writes follow, and the flush
+  // would only prolong the workload's downtime.
   if (!isFinal) await syncFileSystem(path, signal);
   const args = [...SENDER, ...isCompressed ? COMPRESSED : [], ".", `${path}/`];
   await using process = new FileHelper("rsync", args, { readable: [path], signal });
@@ -103,17 +125,21 @@ export async function sendFiles(
 }
 
 /**
- * Makes a directory equal to one on another node, in several passes: with owners, modes, times, links, extended attributes and
- * holes. The first pass compares the content of all files that the directory already has, whatever their origin.
+ * Makes a directory identical to a directory on another node, in several passes, including owners, modes,
+ * times, links, extended attributes and holes. The first pass compares the content of all files that already
+ * exist locally, wherever they came from.
  */
 export class FileReceiver {
   readonly #path: string;
   readonly #open: OpenPass;
   readonly #isCompressed: boolean;
   readonly #changes = new ChangedFiles();
-  /** Whether the changes of the current pass are marked in the copy. Only then can another pass continue after a failure. */
+  /**
+   * Whether the files that changed before the current pass have been marked for comparison in the local copy.
+   * Only then can a failed pass be retried.
+   */
   #isMarked = false;
-  /** Whether the whole copy is on the disk. */
+  /** Whether the whole local copy has been synced to disk. */
   #isSynced = false;
 
   constructor(path: string, open: OpenPass, { isCompressed = false } = {}) {
@@ -123,15 +149,17 @@ export class FileReceiver {
   }
 
   /**
-   * Runs one pass. Throws `exhausted` if the disk is full. With `isFinal`, also throws if files changed during the pass, and
-   * returns only when the copy is on the disk. After a failure, a new receiver must continue.
+   * Runs one pass. Throws `exhausted` if the disk is full. With `isFinal`, also throws if files changed
+   * during the pass, and returns only when the copy is on disk. After a failure, continue with a new
+   * receiver.
    */
   async receive({ isFinal, signal }: { isFinal: boolean; signal: AbortSignal }): Promise<void> {
     const unsynced = isFinal && this.#isSynced ? new UnsyncedChanges(this.#path) : undefined;
     this.#isSynced = false;
     if (isFinal) await this.#receiveFinal(signal);
     else await this.#receiveLive(signal);
-    // Each pass while the workload runs is synced whole, so that the final pass has only its own changes to sync.
+    // Sync the whole file system after each live pass, so that the final pass has to sync only its own
+    // changes.
     if (unsynced === undefined) await syncFileSystem(this.#path, signal);
     else await unsynced.sync(signal);
     this.#isSynced = true;
@@ -145,11 +173,12 @@ export class FileReceiver {
 
   async #receiveFinal(signal: AbortSignal): Promise<void> {
     await this.#attempt("final", { signal });
-    // New directories and special files inherit their parent's default ACL, which rsync removes only when it finds them again.
+    // Run another pass to fix ACLs. New directories and special files inherit their parent's default ACL,
+    // which rsync removes only from entries that already exist.
     if (this.#changes.mayCreateNonRegular) await this.#attempt("attributes", { signal });
   }
 
-  /** Runs rsync once. Returns false if the pass has broken off and may be repeated. */
+  /** Runs rsync once. Returns false if the pass was interrupted and may be retried. */
   async #attempt(
     pass: Pass,
     { canRepeat = false, signal }: { canRepeat?: boolean; signal: AbortSignal },
@@ -173,7 +202,10 @@ export class FileReceiver {
     }
   }
 
-  /** Sends the output of the local rsync, and yields that of the sender's. rsync waits for it before it looks at the copy. */
+  /**
+   * Sends the output of the local rsync to the sender, and yields the output of the sender's rsync. The local
+   * rsync waits for that data before it examines the local copy.
+   */
   async *#exchange(
     pass: Pass,
     output: AsyncIterable<Uint8Array>,
@@ -186,10 +218,10 @@ export class FileReceiver {
       isCompressed: this.#isCompressed,
     };
     for await (const { stream, startedAtMs: senderMs } of this.#open(request, signal)) {
-      stream.send(output).catch(() => {}); // the process reports it
+      stream.send(output).catch(() => {}); // rsync itself reports a broken stream
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
-      if (rest === undefined) continue; // the end of the call, or rsync, reports it
+      if (rest === undefined) continue; // the stream ended early; the call or rsync reports the error
       if (pass !== "attributes") await this.#changes.distrust(this.#path, { signal });
       this.#isMarked = true;
       yield rest;
@@ -200,9 +232,15 @@ export class FileReceiver {
 
 /** Maximum number of entries that a receiver keeps of a list of changes. With a longer list, it compares all files. */
 export const MAX_CHANGES = 2_000_000;
-/** Maximum length of an entry of a list, bytes. Far longer than the paths that rsync can copy. */
+/**
+ * Maximum length of an entry in a list of changes, in bytes. This is far longer than any path that rsync can
+ * copy.
+ */
 export const MAX_ENTRY_BYTES = 65_536;
-/** Coarsest expected resolution of file timestamps, and tolerated step of the sender's clock, milliseconds. */
+/**
+ * Coarsest expected resolution of file timestamps, and also the largest tolerated adjustment of the sender's
+ * clock, in milliseconds.
+ */
 const TIME_STEP_MS = 1_000;
 /** Modification time that is set on a received file, so that rsync does not skip it as unchanged. */
 const NEVER = "@0.123456789";
@@ -234,20 +272,25 @@ export async function* listChanges(
 }
 
 /**
- * Tracks which files of a copy may differ from the sender's, over the passes of one transfer.
+ * Tracks which files of a copy may differ from the sender's files, over the passes of one transfer.
  *
- * rsync skips a file if its size and modification time are the same on both sides. But programs set these times, rename files that
- * have the same, or write to memory-mapped pages. So the sender lists its changes by the inode change time (ctime), which no program
- * can set. Renaming a directory does not change the ctime of its files, so the inode numbers of directories are compared too.
+ * rsync skips a file if its size and modification time are the same on both sides. But programs can set
+ * modification times, rename files with equal size and time, or write to memory-mapped pages. So the sender
+ * lists its changes by the inode change time (ctime), which no program can set. Renaming a directory does not
+ * change the ctime of its files, so the inode numbers of directories are compared too.
  *
- * One sequence is not noticed: during a pass a directory is exchanged with another that has the same file names, and before the next
- * pass it is exchanged back and gains or loses an entry. Only a snapshot of the file system could exclude that.
+ * One sequence goes unnoticed: during a pass a directory is swapped with another that has the same file
+ * names, and before the next pass it is swapped back and gains or loses an entry. Only a snapshot of the file
+ * system could rule that out.
  *
  * Paths are Latin-1 strings, because file names can contain any bytes.
  */
 export class ChangedFiles {
   readonly #maxChanges: number;
-  /** Start of the last pass with a complete list: by the sender's clock, and by this process's monotonic clock. */
+  /**
+   * Start time of the last pass that had a complete list of changes, on the sender's clock and on this
+   * process's monotonic clock.
+   */
   #last: PassStart | undefined;
   /** Inode numbers of the sender's directories in the last pass, by path. */
   #inodes = new Map<string, string>();
@@ -255,19 +298,22 @@ export class ChangedFiles {
   #hasSpecialFiles = false;
   #lacksDirectories = false;
   #changedFiles = new Set<string>();
-  /** Directories that have had the same path since the last pass. The root is the empty path. */
+  /** Directories that have not been renamed since the last pass. The root directory is the empty path. */
   #steadyDirectories = new Set<string>();
 
   constructor({ maxChanges = MAX_CHANGES } = {}) {
     this.#maxChanges = maxChanges;
   }
 
-  /** Time from which the sender must list changes, milliseconds since the epoch by its clock; zero in the first pass. */
+  /**
+   * Time from which the sender must list changes, in milliseconds since the epoch on the sender's clock. Zero
+   * in the first pass.
+   */
   get sinceMs(): number {
     return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
   }
 
-  /** Whether the latest list has covered all directories. */
+  /** Whether the sender's latest list of changes included all directories. */
   get isComplete(): boolean {
     return this.#hasAllDirectories;
   }
@@ -278,12 +324,13 @@ export class ChangedFiles {
   }
 
   /**
-   * Reads the sender's list for a new pass from `data`. Returns the bytes that follow it in the last chunk that was read; undefined
-   * if the data ends before the list.
+   * Reads the sender's list of changes for a new pass from `data`. Returns the bytes that follow the list in
+   * the last chunk that was read, or undefined if the data ends before the list does.
    */
   async read(data: AsyncIterator<Uint8Array>, start: PassStart): Promise<Uint8Array | undefined> {
     const [last, former, { sinceMs }] = [this.#last, this.#inodes, this];
-    // After the sender's clock was set back, changed files can have a ctime before `sinceMs`.
+    // Do not trust the list if the sender's clock was set back, because changed files can then have a ctime
+    // before `sinceMs`.
     const isComparable = last !== undefined &&
       start.senderMs - last.senderMs > start.askedMs - last.answeredMs - TIME_STEP_MS;
     this.#inodes = new Map();
@@ -314,11 +361,12 @@ export class ChangedFiles {
   }
 
   /**
-   * Makes the next rsync pass compare the content of all files in the copy `path` that may differ. Such files keep only one of
-   * their names: rsync creates hard links, but never separates them, and would write one file's content into another.
+   * Makes the next rsync pass compare the content of all files in the copy `path` that may differ. Also
+   * removes all but one hard link of each such file: rsync creates hard links but never breaks them, and
+   * would write one file's content into another.
    *
-   * The sender's paths are only looked up, never opened, because they could lead through the symbolic links in the copy. Links in `path`
-   * itself lead nowhere outside `root`.
+   * The sender's paths are only looked up, never opened, because they could lead through symbolic links in
+   * the copy. Symbolic links in `path` itself cannot lead outside `root`.
    */
   async distrust(
     path: string,
@@ -349,12 +397,13 @@ export class ChangedFiles {
     await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, root, signal });
     await find.end();
     this.#lacksDirectories = keptDirectories < directories.size;
-    // rsync can fail if it must replace a directory by a hard link.
+    // Delete the directories that the sender no longer has, because rsync can fail if it must replace a
+    // directory with a hard link.
     if (this.#hasAllDirectories && goneDirectories.length > 0) {
       await runOn(goneDirectories, ["rm", "--recursive"], { path, root, signal });
     }
     if (!hasLinks) return;
-    // find reads the link count when it visits a name, so the last name of each file stays.
+    // find reads the link count again for each name, so the last hard link of each file is kept.
     const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
     await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [root], signal });
     await unlink.end();
@@ -363,7 +412,7 @@ export class ChangedFiles {
 
 /** Time at which the sender began a pass. */
 export interface PassStart {
-  /** Milliseconds since the epoch, by the sender's clock. */
+  /** Start of the pass on the sender's clock, in milliseconds since the epoch. */
   senderMs: number;
   /** Times of `performance.now()` before and after the sender read its clock. */
   askedMs: number;

@@ -3,23 +3,32 @@ import type { ForeignFile } from "../files/foreign_trees.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "./set_id_guard.ts";
 
-/** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
+/**
+ * Size of the tmpfs that is the sandbox's root directory, in which restic keeps its temporary files. Memory
+ * is allocated only as it is used.
+ */
 const ROOT_SIZE = "512m";
 
-/** Path at which a program finds {@linkcode Access.opened}. */
+/** Path at which a sandboxed program finds {@linkcode Access.opened}. */
 export const OPENED_DIRECTORY = "/opened";
 
 /**
- * Capabilities with which a program can read and create all kinds of files. Not CAP_DAC_READ_SEARCH, with which it could open any
- * file of the same disk by a handle.
+ * Capabilities with which a sandboxed program can read and create all kinds of files. CAP_DAC_READ_SEARCH is
+ * left out, because it would allow opening any file on the same disk by its handle.
  */
 const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+mknod";
 
 /**
- * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
- * {@linkcode Access.opened}, pairs of mount options and a path, then `--`, options of setpriv, and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
- * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
- * A failure has the exit code 125, which none of the programs uses.
+ * Shell script that builds the sandbox's root directory, enters it, and runs a command. $0 is the working
+ * directory. The arguments are, in order:
+ *
+ * - `.` and mount options, if the script starts in {@linkcode Access.opened};
+ * - pairs of mount options and a path;
+ * - `--`, options of setpriv, and the command.
+ *
+ * The script needs a new mount namespace, and builds the root on top of /sys, which holds no data. The host's
+ * mounts are detached, so that a long backup keeps none of them busy. /proc, which umount needs, is kept only
+ * in a new pid namespace. If the script fails, it exits with 125, which none of the programs uses.
  */
 const ENTER = /* sh */ `trap 'exit 125' EXIT; set -e
 mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys
@@ -36,23 +45,33 @@ done; shift
 pivot_root . old; if [ $$ = 1 ]; then umount -ncil /old; else umount -ncil /old /proc; fi; cd "$0"
 exec setpriv --no-new-privs --inh-caps=-all "$@"`;
 
-/** What a program in a {@linkcode sandboxed} command can reach, besides /usr. Paths are absolute, and must exist. */
+/** What a {@linkcode sandboxed} program can access, besides /usr. Paths are absolute, and must exist. */
 export interface Access {
-  /** Files and directories that it can only read. */
+  /** Files and directories that the program can read but not write. */
   readable?: readonly string[];
   writable?: readonly string[];
-  /** A directory inside a foreign tree, which it can write at {@linkcode OPENED_DIRECTORY}. */
+  /**
+   * An opened directory inside an untrusted tree. The program can write to it at {@linkcode
+   * OPENED_DIRECTORY}.
+   */
   opened?: ForeignFile;
-  /** Whether it reads `opened` instead, with the file systems that are mounted in it. */
+  /** Whether `opened` is read-only instead. It then includes the file systems that are mounted inside it. */
   isOpenedReadOnly?: boolean;
-  /** Working directory; `/` by default. It is empty except for the paths above. */
+  /**
+   * Working directory of the program; `/` by default. It is empty except for the paths that the program is
+   * given access to.
+   */
   cwd?: string;
   /**
-   * Whether it uses the node's network and process ids. restic needs both: it tells by a process id whether a lock is stale. The
-   * program then has no /proc, which would lead to the files of other processes.
+   * Whether the program shares the host's network and pid namespaces. restic needs both, because it uses
+   * process ids to detect stale locks. The program then gets no /proc, which would expose the files of other
+   * processes.
    */
   isOnNetwork?: boolean;
-  /** Whether it sets no setuid bits, setgid bits or file capabilities. It should then set the group of what it creates. */
+  /**
+   * Whether the program is prevented from setting setuid bits, setgid bits and file capabilities. It then
+   * runs with a reserved group, so it should set the group of the files that it creates.
+   */
   dropsSetId?: boolean;
 }
 
@@ -63,12 +82,13 @@ export interface Command {
 }
 
 /**
- * Returns a command that runs another one with only the files of `access`, at their usual paths, and with only the capabilities for
- * files. Whatever a workload, an archive or another node makes of symbolic links, they lead to no other file of the node. End the
- * command with SIGKILL; all its processes have ended once its error output is closed.
+ * Wraps a command so that it sees only the files of `access`, at their usual paths, and has only the
+ * capabilities needed for files. Symbolic links from a workload, an archive or another node thus cannot lead
+ * to any other file of the host. Stop the command with SIGKILL. All its processes have exited once its stderr
+ * is closed.
  *
- * Returns the command itself if the program is not installed, so that the caller gets the usual error, and in a process that is not
- * root and cannot mount, which an agent never is.
+ * Returns the command unchanged if the program is not installed, so that the caller gets the usual error.
+ * Also returns it unchanged if this process is not root and so cannot mount; an agent always is root.
  */
 export function sandboxed(
   command: Command,
@@ -85,7 +105,7 @@ export function sandboxed(
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
   const isInUsr = path.startsWith("/usr/");
-  // Run it by name if possible, so that its error messages do not begin with a path.
+  // Run the program by name if possible, so that its error messages do not begin with a path.
   const program = path === `/usr/bin/${command.program}` ? command.program : path;
   const mounts = [
     ...opened === undefined ? [] : [".", isOpenedReadOnly ? "rbind,ro" : "bind"],
@@ -110,18 +130,23 @@ export function sandboxed(
     program,
     ...command.args,
   ];
-  // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
+  // Pass the opened directory as the working directory. A descriptor cannot be mounted in a new mount
+  // namespace, but the working directory moves there with the process.
   const enter = opened === undefined ? [] : ["env", `--chdir=${opened.path}`];
   const guard = dropsSetId ? WITHOUT_SETUID : [];
-  // The copy of a killed agent must not go on writing beside that of the next one.
+  // Kill the program if the agent dies, so that it does not keep writing alongside a program that the next
+  // agent starts.
   return { program: "setpriv", args: ["--pdeathsig", "KILL", ...guard, ...enter, "unshare", ...args] };
 }
 
-/** Kills the {@linkcode sandboxed} programs that have a file system mounted, also those of an earlier agent. `device` is `MAJOR:MINOR`. */
+/**
+ * Kills the {@linkcode sandboxed} programs that have a file system mounted, including programs started by an
+ * earlier agent. `device` is the file system's `MAJOR:MINOR`.
+ */
 export async function killSandboxesOn(device: string): Promise<void> {
   for await (const { name } of Deno.readDir("/proc")) {
     if (!/^\d+$/.test(name)) continue;
-    const mounts = await Deno.readTextFile(`/proc/${name}/mountinfo`).catch(() => ""); // it has ended
+    const mounts = await Deno.readTextFile(`/proc/${name}/mountinfo`).catch(() => ""); // the process has exited
     const isSandboxed = /^(\S+ ){4}\/ .* - tmpfs sandbox /m.test(mounts);
     if (isSandboxed && mounts.includes(` ${device} `)) signalProcess(Number(name), "SIGKILL");
   }
@@ -132,14 +157,17 @@ export function openedPath(opened: ForeignFile): string {
   return Deno.uid() === 0 ? OPENED_DIRECTORY : opened.path;
 }
 
-/** Returns the real path of a program on the PATH, or its link to the one program of all coreutils, which goes by its name; else undefined. */
+/**
+ * Returns the resolved path of a program on the PATH, or undefined if it is not found. A link to the
+ * multi-call `coreutils` binary is not resolved, because that binary selects the program by name.
+ */
 function findProgram(name: string): string | undefined {
   for (const dir of helperEnvironment().PATH.split(":")) {
     try {
       const path = Deno.realPathSync(`${dir}/${name}`);
       return path.endsWith("/coreutils") ? `${Deno.realPathSync(dir)}/${name}` : path;
     } catch {
-      // It is not in this directory.
+      // The program is not in this directory.
     }
   }
 }

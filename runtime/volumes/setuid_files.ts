@@ -1,14 +1,20 @@
-/** Keeps setuid files, file capabilities and devices out of the plain folders that root's commands write. See docs/trust.md. */
+/**
+ * Keeps setuid files, file capabilities and device files out of the ordinary host directories that root's
+ * commands write to. See docs/trust.md.
+ */
 
 import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 import { openedPath } from "./sandbox.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 
-/** Label of a container that gets the setuid filter from its next start on, whatever it mounts. */
+/** Label that gives a container the setuid filter from its next start on, regardless of what it mounts. */
 export const FILTER_LABEL = "hypercore.setuid-filter";
 
-/** Error for a container with the setuid filter that would share the user namespace of one without it. */
+/**
+ * Error for a container with the setuid filter that would share the user namespace of a container without the
+ * filter.
+ */
 export class UnfilteredNetworkError extends RuntimeError {
   constructor(ownerId: string) {
     super(
@@ -19,25 +25,35 @@ export class UnfilteredNetworkError extends RuntimeError {
   }
 }
 
-/** Number of the system call lremovexattr(2). No program that every node has makes it by its name. */
+/**
+ * Number of the system call lremovexattr(2). It is called by number, because no program that offers it is
+ * installed on every node.
+ */
 const SYS_LREMOVEXATTR = Deno.build.arch === "aarch64" ? 15 : 198;
 
-/** A Perl script that removes the capabilities of its arguments. It tolerates ENOENT, ENOTDIR, ENODATA and EOPNOTSUPP. */
+/**
+ * Perl script that removes the file capabilities of the paths in its arguments. It ignores ENOENT, ENOTDIR,
+ * ENODATA and EOPNOTSUPP.
+ */
 const REMOVE_CAPABILITIES = String.raw`for $path (@ARGV) {
   syscall(${SYS_LREMOVEXATTR}, $path, $name = "security.capability") == 0
     or grep { $! == $_ } 2, 20, 61, 95 or die "$path: $!\n";
 }`;
 
 /**
- * A shell command for the working directory. Folders keep their setgid bit. The device 0:0 stays: it cannot be opened, and marks a deleted
- * file in an overlay.
+ * Shell command that removes device files, setuid and setgid bits, and file capabilities below the working
+ * directory. Directories keep their setgid bit. Devices with the number 0:0 are kept, because they cannot be
+ * opened and mark deleted files in an overlay.
  */
 const DISARM = /* sh */ String.raw`find . -ignore_readdir_race \
   -type f,d -exec perl -e '${REMOVE_CAPABILITIES}' {} + , \
   -type f -perm /6000 -exec chmod ug-s {} + -o -type d -perm /4000 -exec chmod u-s {}/. \; -o \
   -type b,c -exec sh -ec 'for p; do [ "$(stat -c %t:%T "$p")" = 0:0 ] || rm -f "$p"; done' sh {} +`;
 
-/** A shell command that gives the folders at and below $1 the setgid bits of those in the working directory. With `/.`, no file gets one. */
+/**
+ * Shell command that copies the setgid bits of the directories below the working directory to the same
+ * directories below $1. The suffix `/.` ensures that no regular file gets the bit.
+ */
 const COPY_SETGID = /* sh */ `find . -type d -perm -2000 -exec sh -ec 'for p; do
   if [ -d "$0/$p" ]; then chmod g+s "$0/$p/."; fi
 done' "$1" {} +`;
@@ -46,8 +62,9 @@ done' "$1" {} +`;
 const COPY_ENTRIES = /* sh */ `find . -mindepth 1 -maxdepth 1 -exec cp --archive --update -t "$1" {} +`;
 
 /**
- * Copies a directory that only root can reach into one that workloads may change meanwhile, where newer files stay. They can neither lead
- * the copy out of that, nor gain a setgid file. The source must have no setuid files. The caller syncs the copy.
+ * Copies a directory that only root can access into a directory that workloads may modify during the copy.
+ * Newer files in the target are kept. The workloads can neither redirect the copy out of the target, nor
+ * obtain a setgid file. The source must contain no setuid files. The caller must sync the copy.
  */
 export async function copyInto(
   target: ForeignFile,
@@ -66,8 +83,8 @@ export async function copyInto(
 }
 
 /**
- * Deletes the devices below a directory of the agent, and clears the setuid bits, setgid bits and capabilities of its files. Visits all of
- * them, but can miss those that are renamed meanwhile.
+ * Deletes the device files below a directory of the agent, and clears the setuid bits, setgid bits and
+ * capabilities of all files there. Can miss files that are renamed during the walk.
  */
 export async function disarm(dir: string, signal = new AbortController().signal): Promise<void> {
   await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${DISARM}`, dir], { writable: [dir], signal });

@@ -3,8 +3,9 @@ import { type HostMount, mountedCovers, mountsAt, readMountTable } from "./mount
 import { isWithin } from "./names.ts";
 
 /**
- * Remembers on which mounted file system root's deployments have found each host path. A service that is not running has no mount that
- * could tell whether its disk was unmounted, and would start on the directory beneath the mount point.
+ * Remembers the mount point of the file system on which each host path was when root deployed it. This
+ * detects an unmounted disk even while the service is not running. The service would otherwise start on the
+ * directory beneath the mount point.
  */
 export class SourceDisks {
   readonly #file: string;
@@ -13,7 +14,7 @@ export class SourceDisks {
     this.#file = `${dataDir}/source-disks.json`;
   }
 
-  /** Stores the present mount points of paths without symbolic links, durably. */
+  /** Durably stores the current mount point of each path. The paths must contain no symbolic links. */
   async record(paths: readonly string[], table: HostMount[] = readMountTable()): Promise<void> {
     if (paths.length === 0) return;
     using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
@@ -23,7 +24,8 @@ export class SourceDisks {
     const managed = mountedCovers(table);
     for (const path of paths) {
       const mountPoint = mountsAt(path, table)[0]?.path ?? "/";
-      // The agent itself mounts and unmounts managed directories.
+      // Store nothing for paths on the root file system, or in managed directories, which the agent itself
+      // mounts and unmounts.
       if (mountPoint === "/" || managed.some((each) => isWithin(path, each.path))) delete mountPoints[path];
       else mountPoints[path] = mountPoint;
     }
@@ -38,7 +40,7 @@ export class SourceDisks {
     return readMountTable().some((mount) => mount.path === mountPoint) ? undefined : mountPoint;
   }
 
-  /** Returns the mount points by path. */
+  /** Returns the stored mount points by host path. */
   async #read(): Promise<Record<string, string>> {
     return JSON.parse(await readIfExists(this.#file) ?? "{}");
   }

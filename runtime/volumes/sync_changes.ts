@@ -1,6 +1,7 @@
 /**
- * Makes the last pass of a copy durable while its workload is stopped. A sync of the whole file system would also wait for all that
- * other programs have written, which can take minutes.
+ * Makes the final pass of a copy durable while the workload is stopped, by syncing only the changed files. A
+ * sync of the whole file system would also wait for everything that other programs have written, which can
+ * take minutes.
  *
  * @module
  */
@@ -13,7 +14,10 @@ import script from "./sync_changes.pl" with { type: "text" };
 
 /** Maximum number of changed files and directories that are synced one by one. With more, the whole file system is synced. */
 export const MAX_SYNCED_CHANGES = 10_000;
-/** Time by which the kernel's clock for files may lag, plus the tolerated step of the clock; milliseconds. */
+/**
+ * How far file timestamps may lag behind the system clock, and the largest tolerated adjustment of the clock,
+ * in milliseconds.
+ */
 const [MARGIN_MS, CLOCK_STEP_MS] = [100, 50];
 /** Exit code of the script if it cannot sync all changes one by one. */
 const UNSUITABLE = 100;
@@ -21,24 +25,33 @@ const UNSUITABLE = 100;
 const SYSTEM_CALLS = Deno.build.arch === "aarch64" ? [43, 84, 82] : [137, 277, 74];
 const OPEN_FLAGS = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 
-/** The places in a directory that may have changed. Paths are Latin-1 strings that begin with a slash; the directory itself is empty. */
+/**
+ * The places in a directory that may have changed. Paths are Latin-1 strings that begin with a slash. The
+ * empty path is the directory itself.
+ */
 export interface ChangedPlaces {
-  /** Paths with everything below them. They need not exist. */
+  /** Paths to sync recursively. They need not exist. */
   trees: readonly string[];
-  /** Directories without their content. */
+  /** Directories to sync without their content. */
   directories: readonly string[];
 }
 
 const EVERYWHERE: ChangedPlaces = { trees: [""], directories: [] };
 
-/** The changes of a directory from the construction of this object on. All earlier changes must be on the disk already. */
+/**
+ * Syncs the changes that are made to a directory after this object is constructed. All earlier changes must
+ * already be on disk.
+ */
 export class UnsyncedChanges {
   readonly #path: string;
   readonly #root: string;
   readonly #maxChanges: number;
   readonly #start = { wallMs: Date.now(), steadyMs: performance.now() };
 
-  /** `path` is absolute, and has no mounts below it. Links in `path` lead nowhere outside the directory `root`. */
+  /**
+   * `path` must be absolute, and have no mounts below it. Symbolic links in `path` cannot lead outside the
+   * directory `root`.
+   */
   constructor(path: string, { root = path, maxChanges = MAX_SYNCED_CHANGES } = {}) {
     this.#path = path;
     this.#root = root;
@@ -46,8 +59,9 @@ export class UnsyncedChanges {
   }
 
   /**
-   * Syncs what has changed, by the inode change time (ctime). Nothing may write to the directory meanwhile. Without `places`, it visits
-   * all files. Syncs the whole file system if the times cannot be trusted, or too much has changed. Throws RuntimeError.
+   * Syncs the files that have changed, according to their inode change time (ctime). Nothing may write to the
+   * directory meanwhile. Without `places`, visits all files. Syncs the whole file system if the times cannot
+   * be trusted, or if too much has changed. Throws RuntimeError.
    */
   async sync(signal: AbortSignal, places: ChangedPlaces = EVERYWHERE): Promise<void> {
     const { wallMs, steadyMs } = this.#start;
@@ -55,12 +69,12 @@ export class UnsyncedChanges {
     if (isClockSetBack || !await this.#syncEach(places, signal)) await syncFileSystem(this.#root, signal);
   }
 
-  /** Returns false if the changes cannot be synced one by one. */
+  /** Syncs the changed files one by one. Returns false if that is not possible. */
   async #syncEach({ trees, directories }: ChangedPlaces, signal: AbortSignal): Promise<boolean> {
     const sinceSeconds = Math.floor((this.#start.wallMs - MARGIN_MS) / 1_000);
     const hasJournal = Number(await hasExt4Journal(this.#path));
     const numbers = [sinceSeconds, this.#maxChanges, hasJournal, UNSUITABLE, ...SYSTEM_CALLS, OPEN_FLAGS];
-    // With "/.", the directory itself may be reached through a link.
+    // Append "/.", so that the directory itself may be a symbolic link.
     const top = `${Buffer.from(this.#path).toString("latin1")}/.`;
     const entries = [
       ...trees.map((path) => `r${top}${path}\0`),
@@ -73,16 +87,19 @@ export class UnsyncedChanges {
   }
 }
 
-/** Reports whether a path is on an ext4 that has a journal. False if sysfs does not tell, which only costs a sync of the file system. */
+/**
+ * Returns whether a path is on an ext4 file system with a journal. Returns false if sysfs does not say, which
+ * at worst causes a sync of the whole file system.
+ */
 async function hasExt4Journal(path: string): Promise<boolean> {
   try {
     const dev = BigInt((await Deno.stat(path)).dev);
-    // See makedev(3).
+    // Decode the device number; see makedev(3).
     const major = (dev >> 8n) & 0xfffn;
     const minor = (dev & 0xffn) | ((dev >> 12n) & 0xfff00n);
     const device = basename(await Deno.readLink(`/sys/dev/block/${major}:${minor}`));
     return /^\d/.test(await Deno.readTextFile(`/sys/fs/ext4/${device}/journal_task`));
   } catch {
-    return false; // it is another file system, or sysfs is hidden
+    return false; // the file system is not ext4, or sysfs is hidden
   }
 }

@@ -16,10 +16,12 @@ const INCOMING = ".incoming-";
 const KEPT_MS = 7 * 24 * 3_600_000;
 
 /**
- * Copies of volumes that this node receives while a workload moves here. The sender owns a volume until the handover.
+ * Copies of volumes that this node receives while a workload moves here. The sender owns a volume until the
+ * handover.
  *
- * The directory of an incomplete or withdrawn copy has a prefix that is not valid in volume names. The directory of a complete copy
- * is named after the volume, and contains a file with the sender's id until the handover.
+ * The directory of an incomplete or withdrawn copy has a prefix that is not valid in volume names. The
+ * directory of a complete copy is named after the volume, and contains a file with the sender's id until the
+ * handover.
  */
 export class TakenVolumes {
   readonly #store: VolumeStore;
@@ -34,7 +36,7 @@ export class TakenVolumes {
     const dir = this.#incoming(name);
     await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
     await removeAll(`${dir}/${TAKEN_FROM_FILE}`);
-    await Deno.utime(dir, new Date(), new Date()); // so that `clean` keeps it
+    await Deno.utime(dir, new Date(), new Date()); // so that `clean` does not treat the copy as abandoned
     return this.dataPath(name);
   }
 
@@ -52,7 +54,10 @@ export class TakenVolumes {
     await syncDirectory(this.#store.dir);
   }
 
-  /** Returns a complete copy that node `from` has sent and that is not accepted yet, even if it is withdrawn. */
+  /**
+   * Returns the complete copy of a volume that node `from` has sent and that has not been accepted yet, even
+   * if the copy was withdrawn.
+   */
   async received(name: string, from: string): Promise<StoredVolume | undefined> {
     const path = this.#store.path(name);
     const volume = await this.#store.read(name, await isDirectory(path) ? path : this.#incoming(name));
@@ -70,8 +75,8 @@ export class TakenVolumes {
       if (await markOf(dir) !== from) return false;
       await Deno.rename(dir, path);
     }
-    // Syncs the new directory name to the disk before the mark is removed. Otherwise, a power failure could leave a copy with
-    // neither the mark nor its final name.
+    // Sync the new directory name to disk before removing the marker file. Otherwise, a power failure could
+    // leave a copy with neither the marker nor its final name.
     await syncDirectory(this.#store.dir);
     const mark = await markOf(path);
     if (mark === undefined) return true;
