@@ -1,10 +1,10 @@
-# Syncs the files and directories that have changed since a time; see sync_changes.ts. Each entry of the input ends with a zero byte,
-# and is a path after the letter "r" (with everything below it) or "o" (only that path).
+# Syncs the files and directories that have changed since a given time; see sync_changes.ts. Each entry on
+# stdin ends with a zero byte, and is a path prefixed with "r" (recursive) or "o" (only that path).
 use strict;
 my ($root, $since_seconds, $max_files, $has_ext4_journal, $exit_unsuitable, $sys_statfs, $sys_sync_file_range, $sys_fsync, $open_flags) = @ARGV;
 my ($ENOENT, $SYNC_FILE_RANGE_WRITE) = (2, 2);
 my $WORKERS = 16;
-# With this, a failure never gets its error number as the exit code.
+# Always exit with 1 on failure. By default, `die` would use errno as the exit code.
 $SIG{__DIE__} = sub { print STDERR @_; exit 1 };
 my ($EXT4, $XFS, $BTRFS, $ZFS) = (0xef53, 0x58465342, 0x9123683e, 0x2fc12fc1);
 
@@ -13,7 +13,8 @@ sub open_path {
   return $file;
 }
 
-# The times of other file systems may be coarser than a second, or come from a server's clock.
+# Accept only these file system types. The timestamps of others may be coarser than a second, or come from a
+# server's clock.
 syscall($sys_statfs + 0, "$root/.", my $status = "\0" x 256) == 0 or die "$root: $!\n";
 my $type = unpack "L", $status;
 grep { $_ == $type } $EXT4, $XFS, $BTRFS, $ZFS or exit $exit_unsuitable;
@@ -34,21 +35,22 @@ while (defined(my $entry = pop @pending)) {
   push @pending, map { "r$path/$_" } grep { $_ ne "." && $_ ne ".." } readdir $directory;
 }
 
-# Symbolic links and special files cannot be synced. The journals of ext4 and XFS keep the order of changes, so a later change of the
-# root takes them along.
+# Symbolic links and special files cannot be synced directly. The journals of ext4 and XFS keep changes in
+# order, so changing and syncing the root directory afterwards commits them too.
 if ($has_special_files) {
   $has_ext4_journal || $type == $XFS or exit $exit_unsuitable;
   chown(-1, -1, "$root/.") or die "$root: $!\n";
   $changed{"$root/."} = 1;
 }
 
-# All writes start first, so that few commits of the journal cover them. fsync reports their errors.
+# Start all writes first, so that they need only a few journal commits. fsync reports any write errors later.
 for my $path (keys %changed) {
   my $file = open_path($path);
   syscall($sys_sync_file_range + 0, fileno $file, 0, 0, $SYNC_FILE_RANGE_WRITE);
 }
 
-# Each fsync flushes the disk's cache, and the kernel combines concurrent flushes.
+# Call fsync from several processes. Each fsync flushes the disk's cache, and the kernel combines concurrent
+# flushes.
 my @paths = keys %changed;
 my @workers;
 for my $first (grep { $_ < @paths } 0 .. $WORKERS - 1) {
