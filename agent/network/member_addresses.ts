@@ -14,17 +14,18 @@ import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 
 /**
- * Prefix of the records in which nodes list their addresses, with optional prefix lengths and separated by spaces. The node's id follows.
+ * Key prefix of the records in which nodes list their IP addresses, followed by the node id. The value is a
+ * space-separated list of addresses with optional prefix lengths.
  */
 const PREFIX = "node-addresses/";
-/** Maximum number of addresses of one node that the others know. Public ones come first. */
+/** Maximum number of addresses that one node shares with the cluster. Public addresses take precedence. */
 export const MAX_MEMBER_ADDRESSES = 256;
 /** Prefix length of an IPv6 link (RFC 4291). DHCPv6 assigns single addresses in it. */
 const IPV6_LINK_BITS = 64;
 
 export interface MemberAddressesOptions {
   nodeId: string;
-  /** Returns this node's IP addresses, those of its interfaces with their prefix lengths. */
+  /** Returns this node's IP addresses. Interface addresses include the prefix length. */
   addresses: () => readonly string[];
   networks: Pick<ContainerNetworks, "setClusterNetworks">;
   proxy: Pick<Proxy, "setClusterAddresses">;
@@ -35,15 +36,18 @@ export interface MemberAddressesOptions {
 }
 
 /**
- * Shares the addresses of all members. The firewall closes their public networks to `internet-only` workloads like private ones, and the
- * proxy's allow lists take a node's address for its workloads. They are records, so that they are known before gossip, and while their
- * node's agent is away.
+ * Shares the IP addresses of all members across the cluster. The firewall blocks `internet-only` workloads
+ * from the members' public networks, just as from private networks. The proxy's allow lists treat a node's
+ * address as standing for the node's workloads.
+ *
+ * The addresses are stored as records, so they are known before gossip starts and while a node's agent is
+ * down.
  */
 export class MemberAddresses implements AsyncDisposable {
   readonly #options: MemberAddressesOptions;
   readonly #stack = new DisposableStack();
   readonly #runs = new SharedRuns(() => this.#update());
-  /** Each change of a member reads the records of all, so each is parsed only once. */
+  /** Cache of parsed records, because a change of any member rereads the records of all members. */
   readonly #parsed = new WeakMap<StoredRecord, ParsedAddresses>();
   #own: readonly string[];
   #mayWrite = false;
@@ -57,7 +61,10 @@ export class MemberAddresses implements AsyncDisposable {
     this.#changed();
   }
 
-  /** Reads this node's addresses again, and publishes them. The first call must follow the join, before which nobody would hear it. */
+  /**
+   * Reads this node's addresses again, and publishes them. The first call must come after the node has joined
+   * the cluster, because no other node would receive the record earlier.
+   */
   addressesChanged(): void {
     this.#own = sharedAddresses(this.#options.addresses());
     this.#mayWrite = true;
@@ -109,7 +116,10 @@ export class MemberAddresses implements AsyncDisposable {
   }
 }
 
-/** A node's addresses without prefix lengths, and their {@linkcode publicNetworks}. */
+/**
+ * A node's addresses without prefix lengths, and the result of {@linkcode publicNetworks} for these
+ * addresses.
+ */
 interface ParsedAddresses {
   addresses: readonly string[];
   publicNetworks: readonly string[];
@@ -119,7 +129,10 @@ function parseAddresses(texts: readonly string[]): ParsedAddresses {
   return { addresses: texts.map(withoutLength), publicNetworks: publicNetworks(texts) };
 }
 
-/** Returns the networks of those addresses that are public, canonical and sorted. An IPv6 address stands at least for its link. */
+/**
+ * Returns the networks that contain the public addresses among `addresses`, in canonical form and sorted. The
+ * network of an IPv6 address is at least a /64.
+ */
 export function publicNetworks(addresses: readonly string[]): string[] {
   const networks = addresses.flatMap((text) => {
     const [address, length] = text.split("/");
@@ -131,7 +144,10 @@ export function publicNetworks(addresses: readonly string[]): string[] {
   return [...new Set(networks)].sort();
 }
 
-/** Returns the addresses that mean something to other nodes, sorted with the public ones first. */
+/**
+ * Returns the addresses that are meaningful to other nodes (not loopback or link-local), with public
+ * addresses first.
+ */
 function sharedAddresses(addresses: readonly string[]): string[] {
   const rank = (text: string) => Number(isPrivateAddress(withoutLength(text)));
   return [...new Set(addresses)]
@@ -141,7 +157,7 @@ function sharedAddresses(addresses: readonly string[]): string[] {
     .sort().sort((a, b) => rank(a) - rank(b));
 }
 
-/** Returns the addresses in a record, without malformed ones. */
+/** Returns the valid addresses in a record. */
 function addressesIn(record: StoredRecord | undefined): string[] {
   const words = new TextDecoder().decode(record?.value).split(" ", MAX_MEMBER_ADDRESSES);
   return words.filter((word) => networkOf(word) !== undefined);

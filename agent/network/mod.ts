@@ -1,7 +1,8 @@
 /**
- * The network of workloads: published ports (ports/), private networks with their names (discovery/), the way of packets to other
- * nodes (tunnel/), TLS certificates for domains (certificates/), and the address at which clients find a live node (entry/).
- * No packet passes this wing: it writes the kernel's rules and routes (runtime/network), and the tables of the proxy.
+ * The network of workloads: published ports (ports/), private networks and DNS names (discovery/), the tunnel
+ * to other nodes (tunnel/), TLS certificates for domains (certificates/), and the ingress, through which
+ * clients find a live node. No packet passes through this subsystem. It only writes the kernel's rules and
+ * routes (runtime/network), and the tables of the proxy.
  */
 
 import { Mutex } from "async-mutex";
@@ -25,25 +26,36 @@ import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./po
 import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
-/** Longest time for which the tunnel waits until the connections to a dead node's workloads are held, milliseconds. */
+/**
+ * Maximum time that the tunnel waits for the kernel rules that hold back connections to a dead node's
+ * workloads, in milliseconds.
+ */
 const HOLD_MS = 2_000;
 
 export interface HostPortsOptions {
   proxy: Proxy;
   networks: Pick<ContainerNetworks, "ports">;
   later: Pick<PublishedPortsOptions, "isAddressOf" | "nodeSubnets"> & {
-    /** Returns the port for requests from the proxies of other nodes, once it is open. */
+    /**
+     * Returns the port for requests from the proxies of other nodes, or undefined until that port is open.
+     */
     hopPort: () => number | undefined;
   };
 }
 
-/** Opens the published ports of this machine. They stay as the last agent left them until the node serves clients. */
+/**
+ * Opens the published ports of this machine. The ports stay as the previous agent left them until this node
+ * starts serving clients.
+ */
 export function openHostPorts({ config }: NodeContext, options: HostPortsOptions): PublishedPorts {
   const { proxy, networks, later: { hopPort, isAddressOf, nodeSubnets } } = options;
   return openPorts(config, { proxy, kernel: networks.ports, hopPort, isAddressOf, nodeSubnets });
 }
 
-/** Restores the private networks of the adopted workloads, so that they find each other before the cluster is there. */
+/**
+ * Restores the private networks of the adopted workloads, so that the workloads can find each other before
+ * this node has joined the cluster.
+ */
 export async function openPrivateNetworks(
   { config, stack, log }: NodeContext,
   { networks, proxy, manager }: Pick<DiscoveryOptions, "networks" | "proxy" | "manager">,
@@ -55,10 +67,10 @@ export interface NetworkOptions {
   identity: NodeIdentity;
   proxy: Proxy;
   networks: NodeTunnelOptions["networks"] & Pick<ContainerNetworks, "resetClients" | "setClusterNetworks">;
-  /** Absent for nodes that share one network. */
+  /** The tunnel to the other nodes. Absent if the nodes share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;
-  /** Clock for certificates, milliseconds since the epoch. */
+  /** Clock for scheduling certificate renewals, in milliseconds since the epoch. */
   scheduleClock: () => number;
   cluster: ClusterWing;
   manager: WorkloadManager;
@@ -78,11 +90,20 @@ export interface NetworkWing {
   /** Returns the domains that have routes. */
   domains(): ReadonlySet<string>;
   certificates: Pick<Certificates, "statuses">;
-  /** Returns the routes to the workloads of all nodes, with HTTPS where there is a certificate, given those of this node. */
+  /**
+   * Combines this node's routes (`own`) with the routes to the workloads of all other nodes, and adds HTTPS
+   * where there is a certificate.
+   */
   routes(own: OwnRoutes): RouteUpdate;
-  /** Keeps the published ports in step with this machine's addresses and the subnets of all nodes. Call it after the join. */
+  /**
+   * Keeps the published ports in sync with this machine's addresses and the subnets of all nodes. Call this
+   * after the node has joined the cluster.
+   */
   followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
-  /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
+  /**
+   * Starts routing DNS names and requests to the workloads of all nodes. Call this after the features have
+   * started.
+   */
   serve(): Promise<void>;
 }
 
@@ -136,7 +157,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     return proxy.setSiteSettings({ baseDomain, suspendedBaseDomain, hstsSeconds, trustedProxies });
   };
   stack.defer(settings.listen(setSiteSettings));
-  // Before any route that opens a port to clients. A proxy that fails here is replaced by one with these settings.
+  // Sends the settings to the proxy before any route opens a port to clients. If the proxy fails here, the
+  // replacement proxy starts with these settings.
   setSiteSettings().catch((error) =>
     log.error("cannot give the proxy its settings", { reason: reasonOf(error) })
   );
@@ -167,7 +189,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       nodeId,
       cluster,
       proxy,
-      // Without its disk, a node learns no new revisions, so its routes become outdated.
+      // A disk fault counts as unhealthy, because the node then cannot store new revisions, and its routes
+      // become outdated.
       isHealthy: () =>
         (options.runtimeCheck.failure ?? tunnel?.failure ?? proxy.failure) === undefined &&
         !cluster.core.reads.conditions(nodeId).includes("disk"),
@@ -214,7 +237,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     async followAddresses(addresses) {
       stack.use(await subnets.follow({ membership, events: cluster.events }));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
-      // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
+      // The ports are disposed of before the node leaves the cluster, so that the kernel keeps forwarding the
+      // ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
       stack.defer(addresses.listen(() => memberAddresses.addressesChanged()));

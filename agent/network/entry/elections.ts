@@ -1,4 +1,7 @@
-/** The drivers of the two kinds of elections: each feeds its core, and performs what that decides. */
+/**
+ * The drivers of the two kinds of ingress elections. Each driver feeds inputs to a state machine in core/,
+ * and performs the resulting effects.
+ */
 
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -13,21 +16,24 @@ import { runEntryCommand } from "./entry_command.ts";
 /** This node's part in one election. */
 export interface Election {
   readonly standing: Standing;
-  /** Evaluates the election, and acts. Calls must not overlap. Never throws. */
+  /** Evaluates the election, and performs the resulting effects. Calls must not overlap. Never throws. */
   tick(ballot: Ballot): void | Promise<void>;
 }
 
 export interface AddressElectionOptions {
   address: string;
   lan: FloatingAddress;
-  /** Reports whether the machines of a majority of the members answer now. Never throws. */
+  /** Reports whether the machines of a majority of the members respond right now. Never throws. */
   reachesMajority: () => Promise<boolean>;
-  /** Called when the machine has got or lost the address. Resolves when the ports follow that. Never throws. */
+  /**
+   * Called when the floating address was added to or removed from this machine. Resolves once the published
+   * ports are updated. Never throws.
+   */
   onMoved: (isAssigned: boolean) => Promise<void>;
   log: Log;
 }
 
-/** Holds a floating address while this node is elected for it. */
+/** Keeps a floating address assigned to this machine while this node is elected as the owner. */
 export class AddressElection implements Election {
   readonly #options: AddressElectionOptions;
   readonly #core = new AddressCore();
@@ -41,7 +47,8 @@ export class AddressElection implements Election {
   }
 
   get standing(): Standing {
-    // The MAC address is known from the start, so that the others do not take what an earlier agent has left for a stranger's.
+    // Publishes the MAC address even before the first tick. Otherwise, if an earlier agent left the floating
+    // address assigned here, the other nodes would mistake this machine for a foreign machine.
     return { ...this.#core.standing, mac: "mac" in this.#link ? this.#link.mac : undefined };
   }
 
@@ -82,7 +89,10 @@ export class AddressElection implements Election {
     }
   }
 
-  /** Gives the ports a moment, so that they are ready when the announcement brings clients. */
+  /**
+   * Reports that the floating address was added or removed. Waits briefly for the published ports, so that
+   * they are ready when the announcement attracts clients.
+   */
   async #note(isAssigned: boolean): Promise<void> {
     if (isAssigned === this.#isAssigned) return;
     this.#isAssigned = isAssigned;
@@ -94,13 +104,13 @@ export class AddressElection implements Election {
 export interface CommandElectionOptions {
   program: string;
   nodeName: string;
-  /** Returns the public addresses of the nodes that take clients, those of this node first. */
+  /** Returns the public addresses of the nodes that accept clients, with this node's addresses first. */
   addresses: () => readonly string[];
-  /** Ends the waiting for a call. The call itself goes on until its timeout. */
+  /** Aborts the wait for a running call. The program itself keeps running until the timeout. */
   signal: AbortSignal;
 }
 
-/** Runs the operator's program while this node is elected for that. */
+/** Runs the operator's `--entry-command` program while this node is elected as the ingress owner. */
 export class CommandElection implements Election {
   readonly #core = new CommandCore();
 

@@ -4,14 +4,16 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { COMMAND_TIMEOUT_MS, MAX_PROBLEM_LENGTH } from "./core/limits.ts";
 
-/** Time after the timeout at which the agent ends the supervisor itself, milliseconds. */
+/** How long after the program's timeout the agent kills the supervisor script, in milliseconds. */
 const GRACE_MS = 1_000;
-/** Bits of a file's mode that let anyone run it. */
+/** The execute bits of a file mode, for owner, group and others. */
 const EXECUTABLE = 0o111;
 
 /**
- * Perl script with the arguments SECONDS PROGRAM ARGUMENT…. It kills the program's process group when the program ends or its time is over,
- * and exits as a shell would. `timeout` leaves the children of a program that has ended, and that of uutils 0.12.0 also those of one that it kills.
+ * Perl script that supervises a program, with the arguments SECONDS PROGRAM ARGUMENT…. It kills the program's
+ * process group when the program exits or times out, and exits as a shell would. The `timeout` command is not
+ * enough: it leaves the children of an exited program running, and in uutils 0.12.0 also the children of a
+ * killed program.
  */
 const SUPERVISOR = String.raw`$seconds = shift;
 setpgrp;
@@ -32,9 +34,11 @@ wait;
 exit($status & 127 ? 128 + ($status & 127) : $status >> 8);`;
 
 /**
- * Runs the program of `--entry-command`. Returns why it has failed, as a clause about "it"; undefined if it has succeeded. Never throws.
+ * Runs the `--entry-command` program. Returns the reason for a failure, such as "it is not executable", or
+ * undefined on success. Never throws.
  *
- * No process of its group outlives the call or the timeout, also if the agent is frozen or has ended. The next holder relies on that.
+ * No process in the program's group outlives the call or the timeout, even if the agent freezes or exits. The
+ * next ingress owner relies on this.
  */
 export async function runEntryCommand(
   program: string,
@@ -63,7 +67,8 @@ export async function runEntryCommand(
       return `its call "${args[0]}" has not finished within ${timeoutMs / 1_000} s`;
     }
     const failure = `its call "${args[0]}" exited with code ${code}`;
-    // Programs repeat the URL of a proxy that they cannot reach.
+    // Removes credentials from URLs in the output, because programs print the URL of a proxy that they cannot
+    // reach.
     const output = `${stderr} ${stdout}`.replace(/:\/\/[^/@\s]*@/g, "://").replace(/\s+/g, " ").trim();
     return output === "" ? failure : `${failure}: ${output.slice(failure.length + 2 - MAX_PROBLEM_LENGTH)}`;
   } catch (error) {

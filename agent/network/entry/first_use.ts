@@ -1,6 +1,7 @@
 /**
- * Refuses a floating address or a program that cannot work, when a node gets it. Later starts of the agent do not check it again, so
- * that no passing trouble keeps a node down after a reboot; the elections report that instead.
+ * Validates a floating address or an `--entry-command` program when it is first configured on a node. Later
+ * starts of the agent skip the check, so that a temporary problem cannot keep a node down after a reboot. The
+ * elections report such problems instead.
  *
  * @module
  */
@@ -15,10 +16,13 @@ import { strangerProblem } from "./core/address_core.ts";
 import { TICK_MS, UNUSED_PROBES } from "./core/limits.ts";
 import { runEntryCommand } from "./entry_command.ts";
 
-/** File in the data directory with the addresses and the program with which an agent has last started, one in each line. */
+/**
+ * File in the data directory that lists the floating addresses and the `--entry-command` program of the
+ * agent's last start, one per line.
+ */
 const ACCEPTED_FILE = "entry";
 
-/** Returns the part of `entry` with which no agent has started on this data directory last time. */
+/** Returns the ingress settings that are new since the agent last started on this data directory. */
 export async function newEntry(entry: EntryConfig | undefined, dataDir: string): Promise<EntryConfig> {
   const accepted = (await readIfExists(`${dataDir}/${ACCEPTED_FILE}`))?.split("\n") ?? [];
   return {
@@ -27,7 +31,10 @@ export async function newEntry(entry: EntryConfig | undefined, dataDir: string):
   };
 }
 
-/** Stores that an agent has started with `entry`, and removes the addresses that only the last one had. */
+/**
+ * Records the ingress settings with which the agent has started, and removes floating addresses that are no
+ * longer configured from the machine.
+ */
 export async function acceptEntry(entry: EntryConfig | undefined, dataDir: string): Promise<void> {
   const file = `${dataDir}/${ACCEPTED_FILE}`;
   const text = [...entry?.addresses ?? [], entry?.command ?? []].flat().join("\n");
@@ -40,8 +47,8 @@ export async function acceptEntry(entry: EntryConfig | undefined, dataDir: strin
 }
 
 /**
- * Throws `precondition` if this machine cannot use a part of `entry`. Changes nothing. `mayBeHeld` reports whether a member of the
- * cluster may have an address; for any other one, no machine may answer.
+ * Throws `precondition` if this machine cannot use one of the ingress settings. Changes nothing. `mayBeHeld`
+ * reports whether a cluster member may already own an address. Every other address must be unused on the LAN.
  */
 export async function checkEntry(
   { addresses, command }: EntryConfig,
@@ -61,7 +68,10 @@ export async function checkEntry(
   );
 }
 
-/** Throws `precondition` if another machine answers for an address that has been located. */
+/**
+ * Throws `precondition` if another machine on the LAN responds at the address. `lan.locate()` must have found
+ * the interface before.
+ */
 export async function requireUnused(address: string, lan: FloatingAddress): Promise<void> {
   for (let probes = 0; probes < UNUSED_PROBES; probes++) {
     lan.ask();

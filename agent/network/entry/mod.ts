@@ -1,6 +1,7 @@
 /**
- * The way in: one node at a time holds a floating address, or runs the operator's program that leads clients to the cluster.
- * core/ decides without I/O, elections.ts acts, and first_use.ts refuses settings that cannot work. See docs/explanations/network.md.
+ * Ingress: one node at a time owns a floating address, or runs the operator's program that directs clients to
+ * the cluster. core/ makes the decisions without I/O, elections.ts carries them out, and first_use.ts rejects
+ * settings that cannot work. See docs/explanations/network.md.
  */
 
 import { Mutex } from "async-mutex";
@@ -36,9 +37,9 @@ import {
 import { AddressElection, CommandElection, type Election } from "./elections.ts";
 import { acceptEntry, newEntry, requireUnused } from "./first_use.ts";
 
-/** Maximum number of other machines that a roll call tries. */
+/** Maximum number of other machines that are probed to check whether this node can reach a majority. */
 const MAX_ROLL_CALL = 6;
-/** Interval at which a hand-over looks whether it is done, milliseconds. */
+/** How often to check whether an ingress handover has completed, in milliseconds. */
 const HAND_OVER_POLL_MS = 25;
 
 export interface EntryOptions {
@@ -46,31 +47,43 @@ export interface EntryOptions {
   nodeId: string;
   cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
   proxy: Pick<Proxy, "unattendedMs">;
-  /** Reports whether this node can write to its disk, start containers and its proxy, and reach the workloads of other nodes. */
+  /**
+   * Reports whether this node can write to disk, start containers, run the proxy, and reach the workloads of
+   * other nodes.
+   */
   isHealthy: () => boolean;
-  /** Reports whether this node is the home of an application. */
+  /** Reports whether this node is the home node of any application. */
   isHome: () => boolean;
   /** Reports whether any application is being rolled out. */
   hasRollout: () => boolean;
   startsHere: ServiceView["startsHere"];
-  /** This node's paths to the workloads of others, by node id; see `NodeTunnel`. Absent for nodes that share one network. */
+  /**
+   * The tunnel paths from this node to the workloads of other nodes, by node id; see `NodeTunnel`. Absent if
+   * the nodes share one network.
+   */
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
-  /** Returns the machine's addresses, without floating ones. */
+  /** Returns the machine's addresses, excluding floating addresses. */
   machineNetwork: () => MachineNetwork;
   /** Publishes this node's state, with {@linkcode Entry.tags}. */
   publish: () => void;
-  /** Called when the machine has got or lost a floating address. Resolves when the ports follow that. Never throws. */
+  /**
+   * Called when a floating address was added to or removed from this machine. Resolves once the published
+   * ports are updated. Never throws.
+   */
   onMoved: (address: string, isAssigned: boolean) => Promise<void>;
   log: Log;
 }
 
-/** This node's part in the elections. It has none, and does nothing, without a floating address and a program. */
+/**
+ * This node's part in all ingress elections. Does nothing unless a floating address or `--entry-command` is
+ * configured.
+ */
 export class Entry implements Feature {
   readonly #options: EntryOptions;
   readonly #stack = new DisposableStack();
   readonly #signal = this.#stack.adopt(new AbortController(), (each) => each.abort()).signal;
   readonly #ticks = new Mutex();
-  /** By subject. */
+  /** The elections, by floating address or {@linkcode COMMAND}. */
   readonly #elections = new Map<string, Election>();
   readonly #reach = new NodeReach();
   readonly #parsed: ParsedEntries = new WeakMap();
@@ -107,12 +120,15 @@ export class Entry implements Feature {
     this.#published = this.#own();
   }
 
-  /** The tags that this node adds to its state. */
+  /** The tags that the ingress adds to this node's published state. */
   get tags(): Record<string, string> {
     return this.#elections.size === 0 ? {} : { [TAG.entry]: JSON.stringify(this.#published) };
   }
 
-  /** Throws `precondition` if a stranger has a floating address that is new to this node and to its cluster. */
+  /**
+   * Checks newly configured floating addresses. Throws `precondition` if a foreign machine already uses an
+   * address that is new to both this node and the cluster.
+   */
   async start(): Promise<void> {
     const { config: { entry, dataDir }, cluster } = this.#options;
     const known = subjectsOf(entryNodes(cluster.core.nodes()).filter(({ isSelf }) => !isSelf));
@@ -132,7 +148,10 @@ export class Entry implements Feature {
     await this.#tick();
   }
 
-  /** Waits until fitter nodes have taken over what this one holds, for {@linkcode HAND_OVER_MS} at most. Never throws. */
+  /**
+   * Waits until more eligible nodes have taken over this node's ingress roles, for at most {@linkcode
+   * HAND_OVER_MS}. Never throws.
+   */
   async handOver(): Promise<void> {
     if (this.#phase === "starting") return;
     const held = [...this.#elections].filter(([, { standing }]) => standing.term !== undefined);
@@ -149,7 +168,10 @@ export class Entry implements Feature {
     }
   }
 
-  /** Hands over, because the agent or the machine stops. An address stays for a while if the proxy does, or if there is no successor. Never throws. */
+  /**
+   * Hands over the ingress because the agent or the machine is stopping. A floating address stays assigned
+   * for a while if the proxy keeps running, or if there is no successor. Never throws.
+   */
   async resign(): Promise<void> {
     if (this.#phase !== "serving") return;
     this.#phase = "stopping";
@@ -262,7 +284,10 @@ export class Entry implements Feature {
     return { standings, addresses: this.#ownAddresses.list, isLastResort };
   }
 
-  /** Tries the machines of live members, whose kernels answer even if their agents do not. Of many, a sample stands for all. */
+  /**
+   * Reports whether the machines of a majority respond. A machine's kernel responds even if the agent does
+   * not. In a large cluster, only a sample of the live members is probed.
+   */
   async #reachesMajority(): Promise<boolean> {
     const { core, membership } = this.#options.cluster;
     const others = core.nodes().filter(({ isSelf, life }) => !isSelf && life === "live").slice(

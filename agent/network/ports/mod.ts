@@ -1,7 +1,8 @@
 /**
- * Opens the published ports of all workloads on this node (docs/explanations/network.md). The kernel forwards IPv4, and IPv6 to
- * servers of this node that listen on it. The proxy listens on the same ports, which keeps other programs from taking them, and relays the
- * rest: loopback, other IPv6 and the PROXY protocol.
+ * Opens the published ports of all workloads on this node (docs/explanations/network.md). The kernel forwards
+ * IPv4. It also forwards IPv6 to local servers that listen on IPv6. The proxy listens on the same ports,
+ * which keeps other programs from taking them, and relays the rest: loopback, other IPv6 and the PROXY
+ * protocol.
  */
 
 import { isIP, isIPv4, isIPv6 } from "node:net";
@@ -27,22 +28,28 @@ import type { WorkloadPorts } from "../../workloads/routes.ts";
 import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";
 
-/** Port that the node's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
+/**
+ * The DNS port. The node's name server uses it on the gateway address, and resolvers such as systemd-resolved
+ * use it on loopback.
+ */
 const DNS_PORT = 53;
-/** Minimum time between two checks whether other programs still have their ports, milliseconds. */
+/**
+ * Minimum time between two checks whether a conflicting port is still in use by another program, in
+ * milliseconds.
+ */
 const RECHECK_MS = 500;
 
-/** `count` host ports, from `hostPort`, that a workload cannot have. */
+/** A range of `count` host ports, starting at `hostPort`, that a workload cannot publish. */
 type Conflict = PortFailure & { count: number };
 
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
   kernel: Pick<PortForwarding, "set" | "foreignSockets" | "ipv4OnlyPorts">;
-  /** Reports whether an IPv4 address is in the subnet that another node rightfully holds. */
+  /** Reports whether an IPv4 address is in the subnet that is assigned to the given node. */
   isAddressOf: (nodeId: string, address: string) => boolean;
   /** Returns the subnets of all nodes, IPv4 CIDR. */
   nodeSubnets: () => readonly string[];
-  /** Addresses of the ports that name none; `::` for all. */
+  /** Default bind addresses, for published ports that do not specify an address. `::` means all addresses. */
   bindHosts: readonly string[];
   agentPorts: () => readonly AgentPorts[];
   interfaces: () => readonly { name: string; address: string }[];
@@ -63,7 +70,7 @@ export function openPorts(
   });
 }
 
-/** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
+/** The published ports of this node. After disposal, the kernel keeps forwarding the ports unchanged. */
 export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #options: PublishedPortsOptions;
   readonly #sourcePorts: SourcePorts;
@@ -72,7 +79,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
-  /** Host ports that no other program had when they were opened, as texts. */
+  /** Host ports that no other program was using when they were opened, formatted by `hostPortsText`. */
   #free = new Set<string>();
   #failures: PortFailure[] = [];
   #ownTcpPorts: readonly ServedPort[] = [];
@@ -94,18 +101,20 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     });
   }
 
-  /** TCP ports that the kernel forwards from all addresses of this node to its own workloads. */
+  /** TCP ports that the kernel forwards from all addresses of this node to local workloads. */
   get ownTcpPorts(): readonly ServedPort[] {
     return this.#ownTcpPorts;
   }
 
-  /** Ports of this node's own workloads whose IPv6 clients are relayed, as `FIRST[-LAST][/udp]`. */
+  /** Ports of local workloads for which the proxy relays IPv6 clients, as `FIRST[-LAST][/udp]`. */
   get ipv4OnlyPorts(): string[] {
     return this.#options.kernel.ipv4OnlyPorts()
       .map(({ protocol, hostPort, count }) => hostPortsText({ protocol, hostPort, count }));
   }
 
-  /** Throws an Error with port and reason if the agent or another program has one of the ports. */
+  /**
+   * Throws an Error with the port and the reason if the agent or another program is using one of the ports.
+   */
   async check(ports: readonly PublishedMapping[]): Promise<void> {
     for (const { hostPort, protocol, reason } of (await this.#conflicts(ports)).flat()) {
       throw new Error(`Cannot publish host port "${hostPort}/${protocol}": ${reason}`);
@@ -118,7 +127,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     }
   }
 
-  /** Returns the TCP ports among `hostPorts` that belong to the agent, and that the HTTP proxy must therefore leave alone. */
+  /**
+   * Returns the TCP ports among `hostPorts` that the agent has reserved, so that the HTTP proxy must not
+   * listen on them.
+   */
   reservedAmong(hostPorts: Iterable<number>): PortFailure[] {
     const reserved = this.#options.agentPorts();
     return [...hostPorts].flatMap((hostPort) => {
@@ -158,14 +170,20 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return [...this.#failures, ...result.closed, ...result.failures];
   }
 
-  /** Makes the next {@linkcode apply} read this node's addresses and the subnets of the others again. Returns whether that can matter. */
+  /**
+   * Makes the next {@linkcode apply} reread this node's addresses and the other nodes' subnets. Returns
+   * whether any published port could be affected.
+   */
   addressesChanged(): boolean {
     this.#isStale = true;
     this.#addressChanges++;
     return this.#applied?.served.length !== 0;
   }
 
-  /** Sets the ids of the nodes whose machines do not answer. After the next {@linkcode apply}, clients wait for their workloads if these fail over. */
+  /**
+   * Sets the ids of the nodes whose machines do not respond. After the next {@linkcode apply}, connections to
+   * workloads on these nodes are held back if the workloads will fail over.
+   */
   setDeadNodes(ids: ReadonlySet<string>): void {
     this.#isStale = true;
     this.#deadNodes = ids;
@@ -218,7 +236,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#applied = now;
   }
 
-  /** Returns, for each of `ports`, its host ports that the agent or another program has. */
+  /** Returns, for each of `ports`, the host ports that are already in use by the agent or another program. */
   async #conflicts(ports: readonly PublishedMapping[]): Promise<Conflict[][]> {
     const { kernel } = this.#options;
     const unknown = new Set(ports.filter((port) => !this.#free.has(hostPortsText(port))));
@@ -239,7 +257,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   #takesFromAgent(port: HostPorts, own: AgentPorts): boolean {
-    // Clients that say "localhost" try several loopback addresses, and send their token to the first that answers.
+    // The agent's port is reserved on all loopback addresses. A client that connects to "localhost" tries
+    // several of them, and sends the API token to the first that responds.
     const isOnLoopback = port.hostAddress !== undefined && isLoopback(port.hostAddress);
     return this.#collides(port, isOnLoopback ? { ...own, hostAddress: undefined } : own);
   }
@@ -252,7 +271,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return this.#options.bindHosts.some((host) => isAnyAddress(host) || host === address);
   }
 
-  /** Reports whether a port that is published without an address leaves the loopback addresses to the API or to resolvers. */
+  /**
+   * Reports whether a port that is published without an address must not bind to loopback, because the API or
+   * a DNS resolver uses the port there.
+   */
   #sparesLoopback(hostPort: number, protocol: HostPorts["protocol"]): boolean {
     return hostPort === DNS_PORT ||
       this.#options.agentPorts().some((own) => overlap(own, { protocol, hostPort, count: 1 }));
@@ -296,7 +318,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     });
   }
 
-  /** Returns the addresses at which all ports of a range belong to the workload; undefined for all. */
+  /**
+   * Returns the addresses on which the whole port range belongs to the workload. Undefined means all
+   * addresses.
+   */
   #ownHosts(port: PublishedMapping): string[] | undefined {
     const { bindHosts, agentPorts } = this.#options;
     const spared = [tcpPort(DNS_PORT), ...agentPorts()].find((each) => overlap(each, port));
@@ -304,7 +329,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return hosts.some(isAnyAddress) ? undefined : hosts.filter((host) => isIP(host) && !host.includes("%"));
   }
 
-  /** Returns the addresses on which the proxy listens for a single port; undefined for its default. */
+  /**
+   * Returns the addresses on which the proxy listens for a single port. Undefined means the proxy's default
+   * addresses.
+   */
   #listenHosts({ hostAddress, hostPort, protocol }: PublishedMapping): string[] | undefined {
     const { bindHosts, interfaces } = this.#options;
     if (hostAddress !== undefined) {
@@ -321,7 +349,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     );
   }
 
-  /** Returns the addresses of this machine that a listener on `host` serves. */
+  /** Returns the addresses of this machine on which a listener bound to `host` accepts connections. */
   #addressesOf(host: string): string[] {
     if (!isAnyAddress(host)) return [host];
     return this.#options.interfaces().map(({ address }) => address)
@@ -337,7 +365,7 @@ function portOf({ protocol, address, port }: ListeningSocket): HostPorts {
   return { protocol, hostAddress: address, hostPort: port, count: 1 };
 }
 
-/** Returns the part of `wanted` that is `taken`. The two must overlap. */
+/** Returns the part of the port range `wanted` that lies within `taken`. The two ranges must overlap. */
 function conflictOf(wanted: HostPorts, taken: HostPorts & { reason: string }): Conflict {
   const hostPort = Math.max(wanted.hostPort, taken.hostPort);
   const end = Math.min(wanted.hostPort + wanted.count, taken.hostPort + taken.count);
@@ -358,7 +386,10 @@ function takenReason({ address, program }: ListeningSocket): string {
     : `${taken} on ${address}; publish another port, or on another address`;
 }
 
-/** Returns the targets on this node, with their current `addresses` by id; if there are none, one instance of each other workload. */
+/**
+ * Returns the targets on this node, with the current address from `addresses` (keyed by workload id). If
+ * there is no local target, returns one instance of each remote workload.
+ */
 function nearest(
   targets: ServedPort["targets"],
   addresses: ReadonlyMap<string, string>,

@@ -3,15 +3,24 @@ import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
 import type { Publisher, ServedPort } from "../../cluster/state/route_set.ts";
 import { hostPortsText } from "../../spec/ports.ts";
 
-/** A TCP port with the targets that this node uses, and with the addresses at which it has the port; undefined for all. */
+/**
+ * A published TCP port with the targets that this node forwards to. `hosts` are the addresses on which the
+ * port is open; undefined means all.
+ */
 export type OpenPort = ServedPort & { hosts: readonly string[] | undefined };
 
-/** Decides which new connections to published ports wait on this node (docs/explanations/network.md). */
+/**
+ * Decides which new connections to published ports the kernel holds back on this node, because the target
+ * service is temporarily unavailable (docs/explanations/network.md).
+ */
 export class PortWaits {
   readonly #successors = new Successors();
   #untilMs: ReadonlyMap<string, number> = new Map();
 
-  /** Returns the waits for the next state of the ports. `nowMs` is in milliseconds since the epoch. */
+  /**
+   * Returns which connections to hold back in the new state of the ports. `nowMs` is in milliseconds since
+   * the epoch.
+   */
   next(
     ports: readonly OpenPort[],
     { publishers, nowMs }: { publishers: readonly Publisher[]; nowMs: number },
@@ -46,7 +55,10 @@ export class PortWaits {
     ];
   }
 
-  /** Returns the time until which a target of a port may not listen yet, milliseconds since the epoch; 0 if none is new. */
+  /**
+   * Returns the time until which a newly started target of a port may not be listening yet, in milliseconds
+   * since the epoch. Returns 0 if no target is new.
+   */
   startsUntilMs({ targets }: ServedPort): number {
     return Math.max(0, ...targets.map(({ address }) => this.#untilMs.get(address) ?? 0));
   }

@@ -7,24 +7,29 @@ type Relay = RelayTable["published"][number];
 
 export interface SourcePortsOptions {
   proxy: Pick<Proxy, "checkPort">;
-  /** Returns the single addresses on which a relay listens. */
+  /** Returns the individual addresses on which a relay listens, with wildcard addresses expanded. */
   addressesOf: (relay: Relay) => string[];
   /** Reports whether another program listens on the port of a relay. */
   hasListener: (relay: Relay) => Promise<boolean>;
 }
 
 /**
- * Published ports that an outgoing connection of the machine happens to have as its source port. Linux lets nobody listen on that
- * connection's address then, nor on the wildcard address. The kernel forwards the port all the same, and the proxy listens on the other
- * addresses until the connection has ended.
+ * Handles published ports that an outgoing connection of the machine happens to use as its source port. Linux
+ * then forbids listening on that port, both on the connection's address and on the wildcard address. The
+ * kernel still forwards the port, and the proxy listens on the other addresses until the connection closes.
  */
 export class SourcePorts {
-  /** The addresses on which the proxy can and cannot listen, by the key of the port. */
+  /**
+   * For each affected port, the addresses on which the proxy can listen (`free`) and cannot listen (`taken`).
+   */
   readonly #blocked = new Map<string, { free: string[]; taken: string[] }>();
 
   constructor(private readonly options: SourcePortsOptions) {}
 
-  /** Reports whether such a connection is the `reason` why a relay cannot be opened, and notes it then. */
+  /**
+   * Reports whether a relay failed to open with `reason` because an outgoing connection uses the port as its
+   * source port. If so, records the blocked addresses.
+   */
   async explain(relay: Relay, reason: string): Promise<boolean> {
     if (relay.hasProxyProtocol || !reason.endsWith(PORT_TAKEN) || await this.options.hasListener(relay)) {
       return false;
@@ -36,13 +41,17 @@ export class SourcePorts {
       if (problem === undefined) free.push(address);
       else if (problem.endsWith(PORT_TAKEN)) taken.push(address);
     }
-    // A connection has only one address; a program that is about to listen can have all.
+    // If every one of several addresses is taken, the cause is a program that is about to listen, because an
+    // outgoing connection blocks only one address.
     if (free.length === 0 && taken.length > 1) return false;
     this.#blocked.set(portKey(relay), { free, taken });
     return true;
   }
 
-  /** Returns the relays on their free addresses, and failures for the addresses on which nothing serves them. */
+  /**
+   * Restricts each relay to the addresses that are not blocked by an outgoing connection. Also returns a
+   * failure for each address on which the port is not served at all.
+   */
   async narrow(relays: readonly Relay[]): Promise<{ relays: Relay[]; failures: PortFailure[] }> {
     const keys = new Set(relays.map(portKey));
     const narrowed: Relay[] = [];

@@ -6,10 +6,10 @@ import { TUNNEL_KINDS, type TunnelKind } from "../../../runtime/network/tunnel/c
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { KEY_BYTES } from "./keys.ts";
 
-/** Prefix of the records in which nodes announce their ends of the tunnel. The node's id follows. */
+/** Key prefix of the records in which nodes announce their tunnel endpoints, followed by the node id. */
 export const TUNNEL_PREFIX = "tunnel/";
 
-/** A node's end of the tunnel; see the message `TunnelRecord`. `publicKey` is base64. */
+/** A node's tunnel endpoint; see the message `TunnelRecord`. `publicKey` is base64. */
 export interface TunnelEnd {
   kind: TunnelKind;
   host: string;
@@ -17,13 +17,16 @@ export interface TunnelEnd {
   publicKey: string;
 }
 
-/** Returns the value of the record that announces an end. */
+/** Encodes a tunnel endpoint as the value of a record. */
 export function encodeEnd(end: TunnelEnd): Uint8Array {
   const publicKey = Uint8Array.fromBase64(end.publicKey);
   return toBinary(TunnelRecordSchema, create(TunnelRecordSchema, { ...end, publicKey }));
 }
 
-/** Returns the end in a record; undefined if it is malformed, or if another node than its owner has written it. */
+/**
+ * Parses the tunnel endpoint in a record. Returns undefined if the record is malformed, or was written by a
+ * node other than the node that it describes.
+ */
 export function parseEnd(
   { key, version, value }: Pick<StoredRecord, "key" | "version" | "value">,
 ): TunnelEnd | undefined {
@@ -39,19 +42,22 @@ export function parseEnd(
   }
 }
 
-/** Reports whether a host is the machine with these addresses. */
+/** Reports whether `host` refers to the local machine, whose addresses are `addresses`. */
 export function isOnMachine(host: string, addresses: ReadonlySet<string>): boolean {
   return addresses.has(host) || host.startsWith("127.");
 }
 
-/** What {@linkcode obstacleOf} knows: this node's end, the addresses of its machine, and the keys that are in use. */
+/**
+ * The local side of the tunnel: this node's endpoint, the machine's addresses, and the public keys that are
+ * already in use.
+ */
 export interface OwnSide {
   end: TunnelEnd;
   addresses: ReadonlySet<string>;
   keys: ReadonlySet<string>;
 }
 
-/** Returns why another node's end cannot be a peer of this one; undefined if it can. */
+/** Returns why this node cannot peer with another node's tunnel endpoint, or undefined if it can. */
 export function obstacleOf({ kind, host, publicKey }: TunnelEnd, own: OwnSide): string | undefined {
   if (kind !== own.end.kind) return `it uses --tunnel ${kind}, not ${own.end.kind}`;
   if (isOnMachine(host, own.addresses)) return "its address is on the same machine";

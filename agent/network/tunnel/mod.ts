@@ -1,6 +1,7 @@
 /**
- * Which nodes the tunnel leads to, and whether packets arrive there. Each node announces its end in a signed record (ends.ts, keys.ts).
- * Records are on disk, so a restarted agent knows its peers before it hears of them, and a member stays a peer while its agent is away.
+ * Decides which nodes are peers of the tunnel, and checks whether packets reach them. Each node announces a
+ * tunnel endpoint in a signed record (ends.ts, keys.ts). Records are stored on disk, so a restarted agent
+ * knows the peers before hearing from them, and a member stays a peer while that member's agent is down.
  * paths.ts probes the peers, and runtime/network/tunnel/ configures the kernel.
  */
 
@@ -25,14 +26,22 @@ import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type Tunne
 import { tunnelKeys } from "./keys.ts";
 import { Paths } from "./paths.ts";
 
-/** Maximum number of paths that a node probes for one `hypercore check`. Further ones are not shown. */
+/**
+ * Maximum number of tunnel paths that a node probes for one `hypercore check`. Further paths are not shown.
+ */
 export const MAX_CHECKED_PATHS = 16;
-/** Number of probes of a silent path in one check. A node that has just joined may still be setting its end up. */
+/**
+ * Number of times that one check probes an unresponsive tunnel path. A node that has just joined may still be
+ * setting up the tunnel.
+ */
 const CHECK_PROBES = 4;
 const TICK_MS = 250;
-/** Time for which changes of paths are collected into one update, milliseconds per peer. */
+/** How long changes of tunnel paths are batched into one update, in milliseconds per peer. */
 const PATH_PAUSE_MS = 5;
-/** Minimum interval between two writes of this node's record, milliseconds. Another node may keep replacing it. */
+/**
+ * Minimum interval between two writes of this node's tunnel record, in milliseconds. The limit matters if
+ * another node keeps overwriting the record.
+ */
 const ANNOUNCE_MS = 2_000;
 
 export interface NodeTunnelOptions {
@@ -40,7 +49,10 @@ export interface NodeTunnelOptions {
   identity: NodeIdentity;
   /** Returns the IP address that this node announces. */
   host: () => string;
-  /** UDP port. It has the number of the TCP port for hops, which the firewall of every node closes to containers for both protocols. */
+  /**
+   * UDP port of the tunnel. It has the same number as the TCP port between proxies, because every node's
+   * firewall blocks containers from that port for both protocols.
+   */
   port: number;
   tunnel: Tunnel;
   networks: Pick<ContainerNetworks, "gateway" | "resetConnections" | "setPeerSubnets">;
@@ -48,19 +60,25 @@ export interface NodeTunnelOptions {
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
   core: Pick<ClusterCore, "lifeOf">;
-  /** Gets the ids of the nodes whose machines do not answer, after each change. Connections to them are refused once it resolves. */
+  /**
+   * Called with the ids of the nodes whose machines do not respond, whenever that set changes. Once the
+   * promise resolves, connections to these nodes are refused.
+   */
   onDeadNodes?: (ids: ReadonlySet<string>) => Promise<unknown>;
   log: Log;
 }
 
-/** Keeps the tunnel's peers equal to the members, from its construction on. Disposal leaves the tunnel as it is. */
+/**
+ * Keeps the tunnel's peers in sync with the cluster's members, starting at construction. Disposal leaves the
+ * tunnel configured.
+ */
 export class NodeTunnel implements Feature {
   readonly #options: NodeTunnelOptions;
   readonly #stack = new DisposableStack();
   readonly #paths: Paths;
   readonly #updates = new Mutex();
   readonly #resets = new Mutex();
-  /** The last valid end of each other node, the oldest announcement first. */
+  /** The last valid tunnel endpoint of each other node, with the oldest announcement first. */
   readonly #ends = new Map<string, TunnelEnd>();
   #peers = new Map<string, TunnelPeer>();
   #obstacles = new Map<string, string>();
@@ -96,19 +114,25 @@ export class NodeTunnel implements Feature {
     this.#changed();
   }
 
-  /** Announces this node's end. Before the node has joined, nobody would hear it. */
+  /**
+   * Announces this node's tunnel endpoint. Call this after the node has joined, because no other node would
+   * receive the announcement earlier.
+   */
   async start(): Promise<void> {
     this.#announceMs = 0;
     await this.#announce();
     await this.#updates.runExclusive(() => Promise.resolve());
   }
 
-  /** Why this node's end does not work, with the way out; undefined if it does. */
+  /** Why the tunnel does not work on this node, including the remedy. Undefined if the tunnel works. */
   get failure(): string | undefined {
     return this.#options.tunnel.failure;
   }
 
-  /** Returns the path to a member according to the last probe; undefined for this node, and for one that has announced no end. */
+  /**
+   * Returns the state of the tunnel path to a member, according to the last probe. Returns undefined for this
+   * node, and for a node that has not announced an endpoint.
+   */
   pathTo(nodeId: string): TunnelPath | undefined {
     const reason = this.#obstacles.get(nodeId);
     if (reason === undefined && !this.#peers.has(nodeId)) return undefined;
@@ -117,12 +141,18 @@ export class NodeTunnel implements Feature {
     return create(TunnelPathSchema, { nodeId, kind, port, ...state });
   }
 
-  /** Reports whether no packets reach the machine of an unreachable node. Once that has answered without its agent, one lost probe is not enough. */
+  /**
+   * Reports whether no tunnel packets reach the machine of an unreachable node. If the machine has responded
+   * since the node's agent went down, several probes must be lost in a row.
+   */
   isCutOff(nodeId: string): boolean {
     return this.#obstacles.has(nodeId) || this.#paths.isDead(nodeId);
   }
 
-  /** Probes and returns up to {@linkcode MAX_CHECKED_PATHS} paths to live members: those to `first`, then the faulty, then others. */
+  /**
+   * Probes and returns up to {@linkcode MAX_CHECKED_PATHS} tunnel paths to live members. The nodes in `first`
+   * take precedence, then nodes with faulty paths, then the rest.
+   */
   async check(first: readonly string[]): Promise<TunnelPath[]> {
     const live = [...this.#ends.keys()].filter((id) => this.#options.core.lifeOf(id) === "live");
     const faulty = live.filter((id) => this.pathTo(id)?.status !== "up");
@@ -134,7 +164,10 @@ export class NodeTunnel implements Feature {
     return ids.flatMap((id) => this.pathTo(id) ?? []);
   }
 
-  /** Probes a node out of turn: for example one whose heartbeat is late, so that the result is there when it is declared failed. */
+  /**
+   * Probes a node immediately, outside the schedule. This is used when a heartbeat is late, for example, so
+   * that the result is ready if the node is declared failed.
+   */
   suspect(nodeId: string): void {
     void this.#paths.probe(nodeId);
   }
@@ -179,7 +212,8 @@ export class NodeTunnel implements Feature {
     const end = parseEnd(record);
     if (id === this.#options.identity.nodeId) this.#isAnnounced = isDeepStrictEqual(end, this.#own.end);
     else if (end !== undefined) {
-      // Of two nodes with one key, the one that had it first stays a peer.
+      // A node with a new key moves to the end of the map. If two nodes announce the same key, the node that
+      // had the key first stays a peer.
       if (this.#ends.get(id)?.publicKey !== end.publicKey) this.#ends.delete(id);
       this.#ends.set(id, end);
       this.#changed();
@@ -191,7 +225,7 @@ export class NodeTunnel implements Feature {
     if (this.#isUpdateDue) return;
     this.#isUpdateDue = true;
     this.#updates.runExclusive(async () => {
-      // Lets the caller finish its batch of records.
+      // Yields, so that the caller can finish applying a batch of records.
       await Promise.resolve();
       this.#isUpdateDue = this.#havePathsChanged = false;
       this.#updatedMs = performance.now();
@@ -205,7 +239,8 @@ export class NodeTunnel implements Feature {
     const addresses = new Set(Deno.networkInterfaces().map(({ address }) => address));
     const former = this.#peers;
     this.#choosePeers(addresses);
-    // Resets need the route.
+    // Resets the connections to removed subnets first, because the resets need the routes that are about to
+    // be deleted.
     for (const [id, peer] of former) {
       const kept = this.#peers.has(id) ? subnetsOf(this.#peers.get(id)!) : [];
       for (const subnet of subnetsOf(peer)) if (!kept.includes(subnet)) await this.#reset(subnet);

@@ -4,17 +4,29 @@ import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { Life } from "../../cluster/state/core/state_table.ts";
 
-/** Maximum number of probes that one tick starts. Further ones wait. */
+/** Maximum number of tunnel probes that one tick starts. Further probes wait for a later tick. */
 export const MAX_PROBES_PER_TICK = 8;
-/** Interval between the probes of a path, milliseconds: at least the first, and the second for each peer. */
+/**
+ * Interval between the probes of a working tunnel path, in milliseconds: `INTERVAL_PER_PEER_MS` times the
+ * number of peers, but at least `INTERVAL_MS`.
+ */
 const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 6_000;
-/** The same while the path is silent or its agent is away. */
+/**
+ * Interval between probes while a path does not respond or the peer's agent is down, in milliseconds:
+ * `DOUBT_PER_PEER_MS` times the number of peers, but at least `DOUBT_MS`.
+ */
 const DOUBT_MS = 2_000, DOUBT_PER_PEER_MS = 67;
-/** Time for which an unanswered probe shows that a machine is silent, milliseconds. */
+/** How long an unanswered probe counts as evidence that a machine is unresponsive, in milliseconds. */
 const EVIDENCE_MS = 4_000;
-/** Number of unanswered probes after which a machine counts as dead that has outlived its agent. */
+/**
+ * Number of unanswered probes after which a machine counts as dead, if the machine kept responding after its
+ * agent went down.
+ */
 const MISSES_WITHOUT_AGENT = 3;
-/** Size that every IPv4 host accepts (RFC 791), and the distance of the sizes that are tried above it, bytes. */
+/**
+ * The packet size that every IPv4 host accepts (RFC 791), and the step between the larger sizes that MTU
+ * discovery tries, in bytes.
+ */
 const MIN_MTU = 576, MTU_STEP = 32;
 
 /** Returns the interval between the probes of a working path, milliseconds. */
@@ -22,19 +34,19 @@ export function probeIntervalMs(peers: number): number {
   return Math.max(INTERVAL_MS, peers * INTERVAL_PER_PEER_MS);
 }
 
-/** What this node knows of the way to a peer. */
+/** What this node knows about the tunnel path to a peer. */
 interface Path {
   readonly peer: TunnelPeer;
   life: Life;
-  /** Size of the largest packet of the last answered probe, bytes. */
+  /** MTU of the path: the largest packet size that got a response in the last successful probe, in bytes. */
   mtu?: number;
   /** Number of consecutive unanswered probes. */
   misses: number;
-  /** End of the last probe, and time of the next one. */
+  /** When the last probe finished, on the monotonic clock. `dueMs` is the time of the next probe. */
   probedMs: number;
   dueMs: number;
   probing?: Promise<void>;
-  /** Whether its kernel has answered since `life` changed. */
+  /** Whether the peer's kernel has responded to a probe since `life` last changed. */
   hasAnswered?: boolean;
   isDead?: boolean;
 }
@@ -44,7 +56,10 @@ export interface PathsOptions {
   lifeOf: (nodeId: string) => Life;
   /** Called when the result of {@linkcode Paths.mtuOf} or {@linkcode Paths.isDead} changes. */
   onChange: () => void;
-  /** Called once for each of its subnets when a node is not live and its kernel does not answer either. */
+  /**
+   * Called when a node is not live and the node's kernel does not respond either, once for each of the node's
+   * subnets.
+   */
   onDead: (subnet: string) => void;
   /** Monotonic clock, milliseconds. */
   nowMs: () => number;
@@ -52,7 +67,10 @@ export interface PathsOptions {
   log: Log;
 }
 
-/** Probes the peers with full-size packets, which their kernels answer. Finds each path's MTU, and tells dead machines from dead agents. */
+/**
+ * Probes the tunnel peers with full-size packets, which the peers' kernels answer. This finds each path's
+ * MTU, and distinguishes a dead machine from a dead agent.
+ */
 export class Paths {
   readonly #options: PathsOptions;
   #paths = new Map<string, Path>();
@@ -61,7 +79,7 @@ export class Paths {
     this.#options = options;
   }
 
-  /** Sets the peers by node id. Those that are new or have changed are probed next. */
+  /** Sets the peers, by node id. New and changed peers are probed next. */
   set(peers: ReadonlyMap<string, TunnelPeer>): void {
     this.#paths = new Map(
       peers.entries().map(([id, peer]) => {
@@ -92,12 +110,17 @@ export class Paths {
     return this.#paths.get(id)?.mtu;
   }
 
-  /** Reports whether a node is not live and its kernel does not answer either. */
+  /**
+   * Reports whether a node's machine is dead: the node is not live, and the kernel does not respond either.
+   */
   isDead(id: string): boolean {
     return this.#paths.get(id)?.isDead === true;
   }
 
-  /** Makes all probes due. They also tell WireGuard's peers of this node's new address or sessions. */
+  /**
+   * Schedules an immediate probe of every path. The probes also inform the WireGuard peers of this node's new
+   * address or sessions.
+   */
   probeAll(): void {
     for (const path of this.#paths.values()) path.dueMs = 0;
   }
@@ -147,7 +170,7 @@ export class Paths {
     }
     path.probedMs = nowMs();
     if (mtu === 0) {
-      // The fault may be on this side.
+      // Verifies the local tunnel configuration after the first miss, because the fault may be on this node.
       if (path.misses++ === 0) tunnel.verify();
       return;
     }

@@ -2,12 +2,13 @@ import { type Ballot, elect, FITNESS, nextTerm, type Standing } from "./election
 import { CHECK_MS, COMMAND_RETRY_MS, COMMAND_TIMEOUT_MS, UPDATE_MS } from "./limits.ts";
 import { Preemption } from "./preemption.ts";
 
-/** A call of the operator's program. Result, always: `ended`. */
+/** A call of the operator's `--entry-command` program. The driver always reports the result with `ended`. */
 export type CommandCall = { verb: "check" } | { verb: "update"; addresses: readonly string[] };
 
 /**
- * One node's part in the election of the node that runs `--entry-command`, as a state machine without I/O. Times are on a monotonic
- * clock. One call runs at a time. A node whose program fails hands over to one whose program works.
+ * One node's part in electing the node that runs `--entry-command`, as a state machine without I/O. Times are
+ * on a monotonic clock. Only one call of the program runs at a time. A node on which the program fails hands
+ * over to a node on which it works.
  */
 export class CommandCore {
   #standing: Standing = { fitness: FITNESS.unfit };
@@ -15,40 +16,53 @@ export class CommandCore {
   #running: CommandCall | undefined;
   #problem: string | undefined;
   #failures = 0;
-  /** The addresses in this holder's last call; absent before its first. */
+  /**
+   * The addresses that this node passed in the last `update` call since it was elected. Absent before the
+   * first call.
+   */
   #sent: string | undefined;
   #isPending = false;
   #dueMs = -Infinity;
-  /** Time after which no call of an earlier holder can still run; infinity once a call has begun after it. */
+  /**
+   * Time at which the `update` call is repeated, because by then no call by the previous ingress owner can
+   * still be running. Infinity once the call has been repeated.
+   */
   #repeatMs = Infinity;
-  /** Time of the last update, if that has failed. */
+  /** Time of the last `update` call if that call failed; otherwise negative infinity. */
   #failedUpdateMs = -Infinity;
   readonly #preemption = new Preemption();
 
-  /** What this node publishes, as of the last tick. */
+  /** The election state that this node publishes to the others, as of the last tick. */
   get standing(): Standing {
     return this.#standing;
   }
 
-  /** `addresses` are the public addresses of the nodes that take clients, those of this node first. Returns the call to start. */
+  /**
+   * Advances the election, and returns the call of the operator's program to start now, if any. `addresses`
+   * are the public addresses of the nodes that accept clients, with this node's addresses first.
+   */
   tick(nowMs: number, ballot: Ballot, addresses: readonly string[]): CommandCall | undefined {
     const fitness = Math.min(
       ballot.fitness,
       this.#problem === undefined ? FITNESS.ready : FITNESS.lastResort,
     );
-    // With small frames it would not hear of a successor, and undo the calls of that one.
+    // A node whose link drops large packets counts as having no quorum. It would not learn that another node
+    // has taken over, and would undo that node's updates.
     const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
-    // A check can succeed where updates fail. Such a node must not keep taking over from one whose updates work.
+    // Drops the affinity after a failed update. The `check` call can succeed on a node where `update` fails,
+    // and such a node must not keep preempting a node whose updates work.
     const affinity = nowMs - this.#failedUpdateMs < CHECK_MS ? undefined : ballot.affinity;
     const own = { fitness, affinity, term: this.#term };
     const role = elect(own, { ...ballot, hasQuorum });
     const outranked = this.#preemption.tick(own, ballot);
     if (role.kind === "elected" || outranked !== undefined) {
       [this.#term, this.#sent, this.#isPending] = [nextTerm(ballot.others), undefined, true];
-      // The earlier holder can begin a call until it hears of this one.
+      // Schedules a repeat of the update, because the previous ingress owner can still start a call until it
+      // learns of this takeover.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
-      // Not sooner, or nodes whose checks succeed and whose updates fail would hand over in a circle without a pause.
+      // Waits a full interval before the next check. Otherwise nodes whose checks succeed and whose updates
+      // fail would hand over to each other in a tight loop.
       [this.#term, this.#isPending, this.#dueMs] = [undefined, false, nowMs + UPDATE_MS];
     }
     this.#standing = {
@@ -67,7 +81,9 @@ export class CommandCore {
     return this.#running = { verb: "update", addresses };
   }
 
-  /** Handles the end of a call; `problem` says why it has failed. */
+  /**
+   * Handles the completion of a call of the operator's program. `problem` is the reason if the call failed.
+   */
   ended(nowMs: number, problem: string | undefined): void {
     if (this.#running?.verb === "update") {
       this.#isPending = false;

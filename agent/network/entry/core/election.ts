@@ -1,38 +1,47 @@
 import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { MAX_UNREACHED } from "./limits.ts";
 
-/** How well a node can be the holder. A holder hands over to a node with a higher value, unless that reaches less. */
+/**
+ * How eligible a node is to own the ingress. The owner hands over to a node with a higher value, unless that
+ * node has worse connectivity.
+ */
 export const FITNESS = {
-  /** It starts or stops, or has no majority or no link. */
+  /** The node is starting or stopping, or has no majority or no network link. */
   unfit: 0,
-  /** It serves, but is drained or has trouble. */
+  /** The node can serve clients, but is drained or unhealthy. */
   lastResort: 1,
   ready: 2,
 } as const;
 
-/** What a candidate for a floating address fails to reach. */
+/** The connectivity problems of a candidate for a floating address. */
 export interface Reach {
-  /** Present if it has no router on that LAN, or one that does not answer. */
+  /** Set if the node has no router on the floating address's LAN, or if the router does not respond. */
   router?: "none" | "silent";
-  /** Ids of nodes with workloads; absent if it reaches all. */
+  /** Ids of the nodes with workloads that this candidate cannot reach. Absent if all are reachable. */
   unreached?: readonly string[];
 }
 
-/** What a node publishes for one election. */
+/** The state that a node publishes for one ingress election. */
 export interface Standing extends Reach {
-  /** A value of {@linkcode FITNESS}. */
+  /** The node's eligibility to own the ingress, a value of {@linkcode FITNESS}. */
   fitness: number;
-  /** Result of `affinityOf`; absent for 0. */
+  /** How much clients gain by connecting to this node, as computed by `affinityOf`. Absent if zero. */
   affinity?: number;
-  /** Present while it is a holder: a number above those of all earlier holders that it knew of. */
+  /**
+   * The election term, set while the node owns the ingress. It is higher than the terms of all previous
+   * owners that the node knew of.
+   */
   term?: number;
-  /** Whether it is a holder that has yet to lead clients to itself. */
+  /** Whether the node has won the election but has not yet directed clients to itself. */
   isPending?: boolean;
-  /** MAC address of its interface for a floating address. */
+  /** MAC address of the node's interface for the floating address. */
   mac?: string;
-  /** Id of the node for which it waits, because that one's machine has kept the address while its agent restarts. */
+  /**
+   * Id of another node whose machine is keeping the floating address during an agent restart. This node waits
+   * instead of taking over.
+   */
   keptBy?: string;
-  /** Why it cannot do the holder's work. */
+  /** Why the node cannot act as the ingress. */
   problem?: string;
 }
 
@@ -40,48 +49,61 @@ export interface Standing extends Reach {
 export interface Candidate extends Standing {
   id: string;
   isLive: boolean;
-  /** Whether its agent was stopped on purpose. */
+  /** Whether the node's agent was stopped on purpose. */
   hasLeft?: boolean;
 }
 
-/** What a node knows at one moment, apart from the state of its own core. */
+/**
+ * The inputs of one tick of an ingress election: everything that a node knows apart from the state machine's
+ * own state.
+ */
 export interface Ballot {
   selfId: string;
-  /** This node's {@linkcode FITNESS}, as far as it is the same in all elections. */
+  /** This node's general {@linkcode FITNESS}, which an individual election may lower. */
   fitness: number;
-  /** This node's {@linkcode Standing.affinity}. */
+  /** How much clients gain by connecting to this node, as computed by `affinityOf`. */
   affinity?: number;
   /** Reports whether any application is being rolled out. */
   isRollingOut?: () => boolean;
   /** Reports whether the service of any published port is restarting, moving or failing over. */
   isSwitching?: () => boolean;
-  /** Whether this node sees a majority, or needs none. */
+  /** Whether this node sees a majority of the cluster, or does not need a majority. */
   hasQuorum: boolean;
-  /** Ids of the nodes with workloads that this one does not reach. */
+  /** Ids of the nodes with workloads that this node cannot reach. */
   unreached?: readonly string[];
-  /** Whether this node's link passes only small frames. Standings then no longer travel to it or from it. */
+  /**
+   * Whether this node's link drops large packets. If so, the node can neither send nor receive election
+   * state.
+   */
   hasSmallFrames?: boolean;
-  /** Whether this node's agent stops while its proxy goes on. A holder then keeps its address, because a move ends connections. */
+  /**
+   * Whether this node's agent is stopping while the proxy keeps running. An owner then keeps the floating
+   * address, because moving the address would break connections.
+   */
   isRestarting?: boolean;
-  /** Whether this node's proxy would serve without an agent for any length of time. */
+  /** Whether this node's proxy keeps serving indefinitely without an agent. */
   servesEndlessly?: boolean;
-  /** The other nodes with their last known standings. */
+  /** The other nodes, each with the last known election state. */
   others: readonly Candidate[];
 }
 
-/** What a node is in an election. */
+/** A node's role in an ingress election. */
 export type Role =
-  /** It stays the holder. `hasSuccessor` says whether another node could take over. */
+  /** The node remains the ingress owner. `hasSuccessor` says whether another node could take over. */
   | { kind: "holder"; hasSuccessor: boolean }
-  /** It is to become the holder, because no live node is, or because the one that is wants to hand over. */
+  /**
+   * The node is to become the ingress owner, because there is no live owner or because the owner wants to
+   * hand over.
+   */
   | { kind: "elected"; term: number; isHandOver: boolean }
-  /** It is next after `holder`, and would begin `term`. */
+  /** The node is next in line after the current owner, and would start the term `term` on taking over. */
   | { kind: "successor"; term: number; holder: Candidate }
   | { kind: "none" };
 
 /**
- * Decides the role of a node with the standing `own`. A holder stays as long as no node is fitter, or takes over by
- * `Preemption`. There is no lease: two holders for a moment damage no data, and {@linkcode holderAmong} ends that when they see each other.
+ * Decides the role of the node whose election state is `own`. The owner keeps the ingress until another node
+ * is more eligible or takes over by `Preemption`. There is no lease: having two owners for a moment damages
+ * no data, and the higher term wins once the two see each other.
  */
 export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Role {
   if (!hasQuorum) return { kind: "none" };
@@ -99,29 +121,38 @@ export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Rol
     : { kind: "successor", term, holder };
 }
 
-/** Returns the live holder with the highest term, and among equals the one with the lowest id; undefined if there is none. */
+/**
+ * Returns the current ingress owner: the live candidate with the highest term, with ties broken by the lowest
+ * id. Returns undefined if no live candidate has a term.
+ */
 export function holderAmong<T extends Candidate>(candidates: readonly T[]): T | undefined {
   return candidates.filter(({ isLive, term }) => isLive && term !== undefined)
     .sort((a, b) => b.term! - a.term! || compareTexts(a.id, b.id)).at(0);
 }
 
-/** Returns the term of a node that becomes the holder now. */
+/** Returns the election term for a node that takes over the ingress now. */
 export function nextTerm(others: readonly Candidate[]): number {
   return others.reduce((highest, { term = 0 }) => Math.max(highest, term), 0) + 1;
 }
 
-/** Reports whether a node with the standing `own` must wait before it stops, because another one is about to take over from it. */
+/**
+ * Reports whether a handover of the ingress is still in progress, so that the node with the election state
+ * `own` must wait before stopping.
+ */
 export function isHandingOver(own: Standing, { others }: Ballot): boolean {
   if (own.term === undefined) return holderAmong(others)?.isPending === true;
   return others.some((each) => each.isLive && yieldsTo(own, each));
 }
 
-/** Returns how much a node fails to reach; 0 if nothing. The router outweighs all nodes. It only ranks nodes, and excludes none. */
+/**
+ * Returns a penalty score for a node's connectivity problems, or 0 if there are none. An unreachable router
+ * outweighs any number of unreachable nodes. The score only ranks candidates, and never excludes a candidate.
+ */
 export function shortfallOf({ router, unreached = [] }: Reach): number {
   return (router === undefined ? 0 : MAX_UNREACHED + 1) + unreached.length;
 }
 
-/** Reports whether a holder hands over to another node at once. */
+/** Reports whether the ingress owner hands over to another node immediately. */
 function yieldsTo(holder: Standing, other: Standing): boolean {
   return other.fitness > holder.fitness &&
     (holder.fitness === FITNESS.unfit || shortfallOf(other) <= shortfallOf(holder));

@@ -1,68 +1,124 @@
-/** Limits, intervals and timeouts of the way in. */
+/** Limits, intervals and timeouts of the ingress. */
 
-/** Maximum number of floating addresses of a node. Further ones are refused, and ignored in a state. */
+/**
+ * Maximum number of floating addresses per node. Further addresses are rejected in the configuration, and
+ * ignored in another node's published state.
+ */
 export const MAX_FLOATING_ADDRESSES = 8;
-/** Maximum length of a problem in a node's state, characters. */
+/** Maximum length of an ingress error message in a node's published state, in characters. */
 export const MAX_PROBLEM_LENGTH = 300;
-/** Interval at which a node evaluates the elections, and repeats an unanswered probe, milliseconds. */
+/** How often a node evaluates the ingress elections and repeats an unanswered probe, in milliseconds. */
 export const TICK_MS = 250;
 
-/** Lifetime of a floating address, seconds. The kernel takes it from a holder whose agent has not renewed it for so long. */
+/**
+ * Lifetime of a floating address, in seconds. The kernel removes the address if the owner's agent has not
+ * renewed it within this time.
+ */
 export const LIFETIME_S = 5;
-/** The same while no other node could take over. That is as long as a proxy serves in a cluster without its agent. */
+/**
+ * Lifetime of a floating address while no other node could take over, in seconds. It equals the time for
+ * which a proxy in a cluster keeps serving without an agent.
+ */
 export const LONE_LIFETIME_S = 600;
-/** The same on a single node, whose proxy serves without limit. An address without any lifetime would pass for a configured one. */
+/**
+ * Lifetime of a floating address in a single-node cluster, where the proxy keeps serving indefinitely, in
+ * seconds. It is finite because an address without a lifetime would look like a statically configured
+ * address.
+ */
 export const ENDLESS_LIFETIME_S = 2 ** 31 - 1;
-/** Time for which the others leave an address to a machine whose agent was stopped, as long as that answers for it, seconds. */
+/**
+ * How long the other nodes let a machine keep a floating address after the machine's agent was stopped, in
+ * seconds. This applies only while the machine still responds at the address.
+ */
 export const RESTART_S = 60;
-/** Interval at which the holder renews an address, and every node looks for its interface, milliseconds. */
+/**
+ * How often the owner renews a floating address, and every node looks up the interface for the address, in
+ * milliseconds.
+ */
 export const RENEW_MS = 1_000;
-/** Time for which a node that has failed to add an address leaves it to others, milliseconds. */
+/** How long a node stays out of the election after failing to assign a floating address, in milliseconds. */
 export const ASSIGN_RETRY_MS = 10_000;
-/** Time for which a node whose link has returned takes an address only if no other one can, milliseconds. */
+/**
+ * For this many milliseconds after a node's link has recovered, the node takes a floating address only if no
+ * other node can.
+ */
 export const STEADY_LINK_MS = 15_000;
-/** Longest interval between announcements, milliseconds. After a change it doubles from {@linkcode TICK_MS}. */
+/**
+ * Maximum interval between announcements of a floating address on the LAN, in milliseconds. After a takeover,
+ * the interval starts at {@linkcode TICK_MS} and doubles.
+ */
 export const ANNOUNCE_MS = 16_000;
-/** Interval at which the successor probes an address that answers, milliseconds. */
+/** How often the successor probes a floating address that is responding, in milliseconds. */
 export const PROBE_MS = 500;
-/** Number of further packets of a probe that follows an unanswered one, so that a lossy link does not look like a dead holder. */
+/**
+ * Number of extra packets in a probe that follows an unanswered probe, so that a lossy link is not mistaken
+ * for a dead address owner.
+ */
 export const PROBE_COPIES = 4;
-/** Number of unanswered probes after which an address counts as unused. */
+/** Number of unanswered probes after which a floating address counts as unused. */
 export const UNUSED_PROBES = 3;
-/** Number of further unanswered probes after which a successor that is not cut off itself takes the address of a live holder. */
+/**
+ * Number of further unanswered probes that a successor sends after confirming its own connectivity, before it
+ * takes the address from an owner that gossip still considers live.
+ */
 export const CONFIRMING_PROBES = 2;
 /**
- * Number of unanswered probes after which a node whose link passes only small frames takes an address, and further ones for each
- * node with a lower id. So healthy nodes go first, and the others one at a time.
+ * A node whose link drops large packets takes a floating address after `SMALL_FRAMES_PROBES` unanswered
+ * probes, plus `PROBES_PER_RANK` for each node with a lower id. This way healthy nodes go first, and impaired
+ * nodes try one at a time.
  */
 export const SMALL_FRAMES_PROBES = 20, PROBES_PER_RANK = 4;
 
-/** Interval at which a node probes its router, and looks at its paths to the nodes with workloads, milliseconds. */
+/**
+ * How often a node probes the router and checks the tunnel paths to the nodes with workloads, in
+ * milliseconds.
+ */
 export const REACH_MS = 2_000;
-/** Number of such rounds without an answer after which a router or node counts as unreached. One answer ends that. */
+/**
+ * Number of consecutive unanswered connectivity checks after which a router or node counts as unreachable. A
+ * single response resets the count.
+ */
 export const REACH_MISSES = 3;
-/** Maximum number of unreached nodes in a node's state. Further ones do not count. */
+/**
+ * Maximum number of unreachable nodes that a node lists in the published election state. Further nodes are
+ * ignored.
+ */
 export const MAX_UNREACHED = 8;
 /**
- * Number of ticks for which a node must reach more than the holder before it takes the address. That is longer than it needs to find
- * that it has the same trouble, and than the holder needs to find that a common trouble has ended.
+ * Number of ticks for which a node must have better connectivity than the owner before taking the floating
+ * address. This is long enough for the node to notice that it has the same problem, and for the owner to
+ * notice that a shared problem is over.
  */
 export const ADVANTAGE_TICKS = 48;
-/** Number of ticks for which a node must have a higher affinity than the holder before it takes over. */
+/** Number of ticks for which a node must have a higher affinity than the ingress owner before taking over. */
 export const PREEMPTION_TICKS = 30_000 / TICK_MS;
-/** Number of ticks for which it waits after a service has switched, so that it learns the affinity of that service's node. */
+/**
+ * Number of ticks for which preemption waits after a service has restarted or moved, so that the new affinity
+ * of the service's node is known.
+ */
 export const AFTER_SWITCH_TICKS = 5_000 / TICK_MS;
-/** Interval at which a node computes its affinities, milliseconds. */
+/** How often a node recomputes its ingress affinities, in milliseconds. */
 export const AFFINITY_MS = 2_000;
 
-/** Timeout of the operator's program, milliseconds. */
+/** Timeout of the operator's `--entry-command` program, in milliseconds. */
 export const COMMAND_TIMEOUT_MS = 30_000;
-/** Interval at which the holder repeats its call, milliseconds. */
+/**
+ * How often the ingress owner repeats the `update` call of the `--entry-command` program, in milliseconds.
+ */
 export const UPDATE_MS = 60_000;
-/** Delay before a failed call is repeated, milliseconds. It doubles up to {@linkcode UPDATE_MS}. */
+/**
+ * Initial delay before a failed call of the `--entry-command` program is retried, in milliseconds. The delay
+ * doubles up to {@linkcode UPDATE_MS}.
+ */
 export const COMMAND_RETRY_MS = 2_000;
-/** Interval at which the other nodes check their program, milliseconds. */
+/**
+ * How often the nodes that do not own the ingress run the `check` call of the `--entry-command` program, in
+ * milliseconds.
+ */
 export const CHECK_MS = 600_000;
 
-/** Longest time by which a hand-over delays a drain or the agent's stop, milliseconds. systemd waits 30 s for the whole stop. */
+/**
+ * Maximum time by which an ingress handover delays a drain or the agent's shutdown, in milliseconds. systemd
+ * allows 30 s for the whole shutdown.
+ */
 export const HAND_OVER_MS = 10_000;

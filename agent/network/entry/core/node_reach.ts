@@ -1,43 +1,50 @@
 import type { Candidate } from "./election.ts";
 import { MAX_UNREACHED, REACH_MISSES, REACH_MS } from "./limits.ts";
 
-/** What a node knows of its paths through the tunnel. Nodes are ids. */
+/** What a node knows about the tunnel paths to other nodes, which are identified by node id. */
 export interface PathView {
-  /** Returns the other members that have neither failed nor left, in a steady order. */
+  /** Returns the other members that have neither failed nor left, in a stable order. */
   members(): readonly { id: string; readonly workloads: number }[];
-  /** Reports whether the last probe of a node has had no answer. */
+  /** Reports whether the last tunnel probe to a node went unanswered. */
   isSilent(id: string): boolean;
-  /** Whether this node holds a floating address. */
+  /** Whether this node owns a floating address. */
   isHolder: boolean;
-  /** The other nodes that hold one. */
+  /** The other nodes that own a floating address. */
   holders: readonly Candidate[];
 }
 
 /**
- * Finds the nodes with workloads that this one does not reach, as a state machine without I/O. The tunnel probes each path rarely, so
- * a holder adds one probe per round, and the others join in while it misses a node. The number of probes does not grow with the cluster.
+ * Finds the nodes with workloads that this node cannot reach, as a state machine without I/O. The tunnel
+ * probes each path only rarely, so the owner of a floating address sends one extra probe per round. The other
+ * nodes do the same while the owner reports an unreachable node. The number of probes does not grow with the
+ * cluster.
  */
 export class NodeReach {
-  /** Number of consecutive rounds in which a node was silent, by its id. */
+  /** For each node id, the number of consecutive rounds in which the node did not respond. */
   #misses = new Map<string, number>();
   #dueMs = -Infinity;
   #turn = 0;
 
-  /** Ids of at most {@linkcode MAX_UNREACHED} nodes. */
+  /** Ids of the nodes that count as unreachable, at most {@linkcode MAX_UNREACHED}. */
   get unreached(): string[] {
     return [...this.#misses].flatMap(([id, misses]) => misses >= REACH_MISSES ? id : []);
   }
 
-  /** Begins a round every {@linkcode REACH_MS} of a monotonic clock. Returns the ids of the nodes to probe now. */
+  /**
+   * Starts a round of probes every {@linkcode REACH_MS}, and returns the ids of the nodes to probe now.
+   * `nowMs` is on a monotonic clock.
+   */
   tick(nowMs: number, view: PathView): string[] {
     if (nowMs < this.#dueMs) return [];
     this.#dueMs = nowMs + REACH_MS;
     const members = view.members();
-    // Those of the last round go first, so that further ones do not interrupt their count.
+    // Nodes that were already unresponsive in the last round sort first, so that newly unresponsive nodes
+    // cannot displace them and reset their miss counts.
     const silent = members.filter((each) => view.isSilent(each.id) && each.workloads > 0).map(({ id }) => id)
       .sort((a, b) => (this.#misses.get(b) ?? 0) - (this.#misses.get(a) ?? 0)).slice(0, MAX_UNREACHED);
     this.#misses = new Map(silent.map((id) => [id, (this.#misses.get(id) ?? 0) + 1]));
-    // The holder is probed too, because this node may be the one that it misses.
+    // Probes the nodes that an address owner cannot reach. The owner is probed too, because this node may be
+    // one of the nodes that the owner cannot reach.
     const doubted = view.holders.flatMap(({ id, unreached }) => unreached ? [id, ...unreached] : []);
     const next = view.isHolder || doubted.length > 0 ? this.#nextInTurn(members) : [];
     return [...new Set([...silent, ...doubted, ...next])];

@@ -3,17 +3,26 @@ import { type Ballot, type Candidate, FITNESS, holderAmong, shortfallOf, type St
 import { AFTER_SWITCH_TICKS, PREEMPTION_TICKS } from "./limits.ts";
 
 /**
- * Decides when a node takes over from a working holder, because its affinity is higher. Each node judges only itself and publishes the
- * result, so nodes whose views of the services differ still agree on their order. Affinity has no say in who replaces a failed holder: that
- * node must have watched the holder, and so must not change whenever a service restarts.
+ * Decides when a node with a higher affinity takes the ingress from a working owner. Each node computes and
+ * publishes only its own affinity, so nodes agree on the ranking even if they have different views of the
+ * services.
+ *
+ * Affinity does not influence which node replaces a failed owner. That successor must already have been
+ * probing the owner, so the successor must not change whenever a service restarts.
  */
 export class Preemption {
-  /** Id of the holder at the last tick. */
+  /** Id of the node that owned the ingress at the last tick. */
   #holderId: string | undefined;
-  /** Ticks are counted instead of time, because an agent that was stalled has seen nothing. */
+  /**
+   * Ticks until this node preempts the owner. Ticks are counted instead of time, because a stalled agent
+   * observes nothing while time passes.
+   */
   #ticksLeft = PREEMPTION_TICKS;
 
-  /** Returns the holder from which a node with the standing `own` should take over now, if any. Call it at each tick. */
+  /**
+   * Returns the ingress owner that this node should preempt now, if any. `own` is this node's election state.
+   * Call this on every tick.
+   */
   tick(own: Standing, ballot: Ballot): Candidate | undefined {
     const { selfId, hasSmallFrames, others } = ballot;
     const holder = own.affinity && own.term === undefined && !hasSmallFrames
@@ -35,7 +44,10 @@ export class Preemption {
   }
 }
 
-/** Reports whether a node has a higher affinity than the holder, and is as fit and reaches as much. */
+/**
+ * Reports whether a node has a higher affinity than the ingress owner, and at least the same eligibility and
+ * connectivity.
+ */
 function outranks(node: Standing, holder: Standing): boolean {
   return (node.affinity ?? 0) > (holder.affinity ?? 0) && node.fitness > FITNESS.unfit &&
     node.fitness >= holder.fitness && shortfallOf(node) <= shortfallOf(holder);

@@ -3,13 +3,15 @@ import { usableAddresses } from "../../../../gossip/mod.ts";
 import type { MachineNetwork } from "../../../cluster/state/own_address.ts";
 
 /**
- * Returns the addresses at which clients most likely reach a machine, at most one of each IP version, IPv4 first. Public ones are
- * preferred, and among equals that of the default route's interface to `announced`, the node's address in the cluster.
+ * Returns the addresses at which clients most likely reach a machine: at most one per IP version, IPv4 first.
+ * Public addresses are preferred. Next, an address on the interface of the default route is preferred over
+ * `announced`, the node's address in the cluster.
  */
 export function publicAddresses({ addresses, outward }: MachineNetwork, announced: string): string[] {
   const outer = usableAddresses(addresses).filter(({ name, isTransient }) => name === outward && !isTransient)
     .map(({ address }) => address);
-  // On one interface, the address that the other nodes use is the most lasting one.
+  // If the interface has several addresses, prefers the address that the other nodes use, because it is the
+  // most stable.
   const all = [...outer.filter((address) => address === announced), ...outer, announced]
     .map((address) => ipaddr.parse(address));
   const isPublic = (address: typeof all[number]) => !NOT_PUBLIC.includes(address.range());
@@ -21,5 +23,5 @@ export function publicAddresses({ addresses, outward }: MachineNetwork, announce
   return found.flatMap((address) => address?.toString() ?? []);
 }
 
-/** Names of ranges in ipaddr.js. */
+/** Address ranges that are not publicly routable, as named by ipaddr.js. */
 const NOT_PUBLIC = ["private", "carrierGradeNat", "uniqueLocal", "linkLocal", "loopback"];

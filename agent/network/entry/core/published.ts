@@ -4,20 +4,26 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import { type Candidate, holderAmong, type Standing } from "./election.ts";
 import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 
-/** Subject of the election for `--entry-command`. That of any other election is its floating address. */
+/**
+ * Identifies the election for `--entry-command`. Every other election is identified by the floating address
+ * that it is about.
+ */
 export const COMMAND = "command";
 
-/** What a node publishes in the tag {@linkcode TAG.entry} of its signed state, as JSON. */
+/**
+ * The ingress state that a node publishes as JSON in the tag {@linkcode TAG.entry} of the node's signed
+ * state.
+ */
 export interface PublishedEntry {
-  /** Its standings, by subject. */
+  /** The node's state in each election, by floating address or {@linkcode COMMAND}. */
   standings: Readonly<Record<string, Standing>>;
-  /** With {@linkcode COMMAND}: its public addresses, unless it takes no clients. */
+  /** The node's public addresses, for `--entry-command`. Empty if the node accepts no clients. */
   addresses: readonly string[];
-  /** With {@linkcode COMMAND}: whether it should get clients only if no other node can. */
+  /** For `--entry-command`: whether the node should get clients only if no other node can serve them. */
   isLastResort?: boolean;
 }
 
-/** A node that has a floating address or a program. */
+/** A node that is configured with a floating address or with `--entry-command`. */
 export interface EntryNode extends PublishedEntry {
   id: string;
   name: string;
@@ -26,10 +32,10 @@ export interface EntryNode extends PublishedEntry {
   hasLeft?: boolean;
 }
 
-/** Cache of {@linkcode entryNodes}, by the header of a node's state. */
+/** Cache of parsed ingress states, keyed by the header of a node's state. */
 export type ParsedEntries = WeakMap<object, PublishedEntry | undefined>;
 
-/** Returns the nodes that take part in any election. Ignores what is malformed in their states. */
+/** Returns the nodes that take part in any ingress election. Malformed published data is ignored. */
 export function entryNodes(
   nodes: readonly Pick<NodeSummary, "id" | "name" | "isSelf" | "life" | "header">[],
   parsed: ParsedEntries = new WeakMap(),
@@ -54,12 +60,12 @@ export function candidatesFor(
   );
 }
 
-/** Returns the subjects of all elections, sorted. */
+/** Returns the identifiers of all ingress elections (floating addresses and {@linkcode COMMAND}), sorted. */
 export function subjectsOf(nodes: readonly EntryNode[]): string[] {
   return [...new Set(nodes.flatMap(({ standings }) => Object.keys(standings)))].sort();
 }
 
-/** Returns what each node is in each of its elections, by its id; see the message `EntryRole`. */
+/** Returns each node's role in each ingress election, by node id; see the message `EntryRole`. */
 export function entryRoles(
   nodes: readonly EntryNode[],
 ): Map<string, { subject: string; isHolder: boolean; problem: string }[]> {
@@ -76,7 +82,10 @@ export function entryRoles(
   ]));
 }
 
-/** Returns the public addresses of the nodes that should get clients: those of `own` first, and the others sorted. */
+/**
+ * Returns the public addresses of the nodes that should get clients. This node's addresses (`own`) come
+ * first, and the rest are sorted.
+ */
 export function servingAddresses(own: PublishedEntry, others: readonly EntryNode[]): string[] {
   const serving = [own, ...others.filter(({ isLive }) => isLive)].filter(({ addresses }) =>
     addresses.length > 0
@@ -96,7 +105,7 @@ export function parseEntry(text: string | undefined): PublishedEntry | undefined
       .filter(([subject]) => subject === COMMAND || isAddress(subject)).slice(0, MAX_FLOATING_ADDRESSES + 1);
     return {
       standings: Object.fromEntries(known.map(([subject, standing]) => [subject, parseStanding(standing)])),
-      // They become arguments of the operator's program.
+      // Accepts only valid IP addresses, because they become arguments of the operator's program.
       addresses: (addresses as unknown[]).filter(isAddress).slice(0, 2),
       isLastResort: isLastResort === true,
     };

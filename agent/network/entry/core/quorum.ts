@@ -1,17 +1,18 @@
-/** What a node knows about its place in the cluster. */
+/** What a node knows about the cluster's membership, for deciding whether there is a quorum. */
 export interface Membership {
   hasMajority: boolean;
-  /** Whether it has had a majority at any time since its agent started. */
+  /** Whether this node has had a majority at any time since the agent started. */
   hadMajority: boolean;
-  /** Number of members that have not left, this one included. */
+  /** Number of members that have not left, including this node. */
   known: number;
-  /** Returns the number of all members, also those that have left. */
+  /** Returns the number of all enrolled members, including members that have left. */
   countEnrolled: () => number;
 }
 
 /**
- * Reports whether a node may hold the way in. One of two needs no majority. A node that has started alone cannot rely on what it remembers
- * of members that have left, because they may be back, and form the majority without it.
+ * Reports whether a node may own the ingress. This normally needs a majority, except in a cluster of two
+ * nodes. A node that has started alone must also count the members that it remembers as having left, because
+ * they may have rejoined and formed a majority without this node.
  */
 export function hasQuorum({ hasMajority, hadMajority, known, countEnrolled }: Membership): boolean {
   return hasMajority || (known <= 2 && (hadMajority || countEnrolled() <= 2));
