@@ -17,8 +17,9 @@ import { planMountsOffline } from "./mounts/mod.ts";
 import type { CopyPlan } from "./mounts/copies.ts";
 
 /**
- * Runs `hypercore deploy --print-request`: prints a project as the JSON of a `DeployRequest`, and calls no agent. Throws
- * {@linkcode UsageError} if its deployment takes more than that one request, and like {@linkcode grantConsent}.
+ * Runs `hypercore deploy --print-request`. Prints a project as a `DeployRequest` in JSON, without calling an
+ * agent. Throws {@linkcode UsageError} if deploying the project needs more than that one request. Also throws
+ * like {@linkcode grantConsent}.
  */
 export async function printRequest(
   project: ComposeApplication,
@@ -51,7 +52,8 @@ function requestJson(
   options: Parameters<typeof printRequest>[1],
 ): string {
   const request = create(DeployRequestSchema, {
-    // Without the files for `checkout`: `.env` can have secrets that no service uses.
+    // Omit the project files that are stored for `checkout`, because `.env` can contain secrets that no
+    // service uses.
     application: { name, services, contents, merge },
     services: options.services,
     recreated: options.recreated,
@@ -64,7 +66,10 @@ function requestJson(
   return `${toJsonString(DeployRequestSchema, request, { prettySpaces: 2 })}\n`;
 }
 
-/** Returns what only the client can do for a project, each with a way out. */
+/**
+ * Returns the reasons why the project needs the CLI and cannot be deployed with a single request, each with a
+ * remedy.
+ */
 function obstaclesOf(
   { application, builds }: ComposeApplication,
   { build, plan }: DeployOptions & { plan: CopyPlan },
@@ -84,7 +89,10 @@ function obstaclesOf(
   ];
 }
 
-/** Asks before files are printed. They can be secrets, which the log of a pipeline does not mask in base64. */
+/**
+ * Returns the part of the prompt that asks before file contents are printed. They may be secrets, which CI
+ * logs do not mask when they are base64-encoded.
+ */
 function printedFiles({ services }: Application): Paragraph {
   const lines = services.flatMap(({ name, template }) =>
     template!.files.filter(({ record }) => record.startsWith("content/"))

@@ -16,7 +16,10 @@ const STATUS_TEXTS: Readonly<Record<string, string>> = {
   skipped: "skipped (the image is built, loaded, pinned by digest, or set to never be pulled)",
 };
 
-/** Runs `hypercore pull [SERVICE…]`. If an image fails, pulls the others, and then fails. */
+/**
+ * Runs `hypercore pull [SERVICE…]`. If one image cannot be pulled, still pulls the others, and fails at the
+ * end.
+ */
 export async function pull(
   names: readonly string[],
   options: DeployOptions & { includeDeps?: true; ignorePullFailures?: true; quiet?: true },
@@ -31,7 +34,7 @@ export async function pull(
   );
   const api = connectApi(options, io);
   const action = `Cannot pull the images of "${application}"`;
-  // The name of an image can carry a variable to a registry.
+  // Pulling needs consent too, because an image name can leak a variable's value to a registry.
   const reaches = project.reaches.filter(({ kind }) => kind !== "folder");
   const consent = await reviewConsent({ ...project, reaches }, {
     createsApplication: false,

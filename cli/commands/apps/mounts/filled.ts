@@ -1,4 +1,4 @@
-/** Fills a volume once with a writable path of the project. */
+/** Seeds a volume once with the contents of a writable project path. */
 
 import { basename, dirname } from "node:path";
 import { create } from "@bufbuild/protobuf";
@@ -18,20 +18,20 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { digestOfFiles } from "./content.ts";
 import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 
-/** A folder, or a large file, and its volume. */
+/** A project directory or large file, and the volume that is seeded from it. */
 export interface FilledPath {
   readonly volume: string;
-  /** Absolute, without symbolic links. */
+  /** Absolute source path, without symbolic links. */
   readonly path: string;
-  /** As in `LocalMount`. */
+  /** The source path relative to the project directory, such as `./data`. */
   readonly label: string;
-  /** One of its mounts, for messages. */
+  /** One of the mounts that use this path, for messages. */
   readonly mount: { readonly service: string; readonly target: string };
 }
 
 /**
- * Returns the paths whose volumes do not exist yet. Throws {@linkcode CommandError} if another one has other files than it was filled with.
- * One without any files, as in a clone, passes.
+ * Returns the paths whose volumes must still be seeded. Throws {@linkcode CommandError} if a path's files
+ * have changed since its volume was seeded. A path without any files, as in a fresh Git clone, is accepted.
  */
 export async function planFilling(
   paths: readonly FilledPath[],
@@ -69,8 +69,9 @@ export function originOf({ volume, label }: FilledPath): VolumeOrigin {
 }
 
 /**
- * Creates the volumes, each on the node with another volume of its group, or else on the planned one. Adds the digests of their
- * files to the application's `sources.copies`. Throws {@linkcode CommandError}.
+ * Creates and seeds the volumes. Each goes to the node that already has another volume of the same group, or
+ * else to the planned node. Adds the digests of the files to the application's `sources.copies`. Throws
+ * {@linkcode CommandError}.
  */
 export async function fillPaths(
   paths: readonly FilledPath[],
@@ -92,7 +93,8 @@ export async function fillPaths(
     const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[volume];
     using opened = openPath({ realPath: path });
     const { isDirectory } = opened.stat;
-    // tar follows no link in the name of a file, only in the path of its directory.
+    // Open the parent directory too: tar follows symbolic links in the directory part of a path, though not
+    // in the last component.
     using parent = openPath({ realPath: dirname(path) });
     const archive = pack(isDirectory ? opened.path : `${parent.path}/${basename(path)}`, {
       name: isDirectory ? "." : basename(label),

@@ -1,55 +1,64 @@
-/** Chooses the folders that `--copies` and `--backup` turn into volumes at their own paths. Without I/O. */
+/** Chooses the directories that `--copies` and `--backup` convert to managed directories. Does no I/O. */
 
 import { posix } from "node:path";
 import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 
-/** A real path that services mount. All paths in this file are absolute, and have no symbolic links. */
+/** A host path that services bind-mount. All paths in this file are absolute and free of symbolic links. */
 export interface MountedPath {
   readonly path: string;
-  /** Whether no service writes at, in or around it. */
+  /** Whether no service writes to the path, to anything below it, or to a parent directory. */
   readonly isReadOnly: boolean;
   readonly services: readonly string[];
 }
 
-/** The folder of another project, or a path that another project or workload mounts. */
+/** The directory of another project, or a path that another project or workload mounts. */
 export interface ForeignPath {
   readonly path: string;
-  /** Such as "Docker's project mail". */
+  /** Who uses the path, for messages. For example, "Docker's project mail". */
   readonly owner: string;
-  /** Whether the same command starts its owner anew, on the covered folder. Any other would be left with the original. */
+  /**
+   * Whether the same command also migrates the path's owner, which then restarts on the managed directory.
+   * Any other owner would keep using the old directory.
+   */
   readonly isMovingIn?: boolean;
 }
 
-/** All that {@linkcode foldersToCover} depends on, besides the mounts. */
+/** The inputs of {@linkcode foldersToCover}, other than the mounts. */
 export interface CoverFacts {
   readonly projectFolder: string;
-  /** False for a home directory or system folder, which does not own the files around its Compose file. */
+  /**
+   * Whether the files in the project directory belong to the project. False for a home or system directory.
+   */
   readonly isProject: boolean;
-  /** Names of the services that ask for copies or backups. */
+  /** Names of the services that request mirrors or backups. */
   readonly protectedServices: readonly string[];
-  /** The folders that are covered already. */
+  /** The existing managed directories. */
   readonly covered: readonly string[];
   readonly excluded: readonly string[];
-  /** The folders of `--include-folder`. */
+  /** The directories given with `--include-folder`. */
   readonly included: readonly string[];
   readonly foreign: readonly ForeignPath[];
-  /** Why the machine cannot cover a folder, for those of {@linkcode foldersAround} and `included` that it cannot. */
+  /**
+   * The reason, by path, why this machine cannot convert a candidate directory to a managed directory. The
+   * candidates come from {@linkcode foldersAround} and `included`.
+   */
   readonly obstacles: ReadonlyMap<string, string>;
 }
 
 /** The result of {@linkcode foldersToCover}. */
 export interface CoverChoice {
-  /** None lies within another, or overlaps one that is covered already. */
+  /** The directories to convert. They are not nested, and do not overlap an existing managed directory. */
   readonly folders: readonly string[];
-  /** Why a path that should be protected stays real, by path. */
+  /** The reason, by path, why a path that should be mirrored or backed up stays a plain bind mount. */
   readonly obstacles: ReadonlyMap<string, string>;
 }
 
 /**
- * Chooses for each path of a protected service the outermost possible folder: the project's own, or else the one nearest to that. Outside
- * the project it is the mounted folder, if that is written or included.
+ * Chooses the directories to convert to managed directories. For each path of a service with mirrors or
+ * backups, picks the outermost directory that is possible, ideally the project directory. A path outside the
+ * project is converted itself, and only if it is written or included with `--include-folder`.
  */
 export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFacts): CoverChoice {
   const chosen = new Set<string>();
@@ -75,13 +84,16 @@ export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFact
   return { folders, obstacles };
 }
 
-/** Returns a path, preceded by the folders around it from the project's down if it lies in that. */
+/**
+ * Returns the chain of directories from the project directory down to `path`. For a path outside the project,
+ * returns only the path.
+ */
 export function foldersAround(path: string, projectFolder: string): string[] {
   if (path === projectFolder || !isWithin(path, projectFolder)) return [path];
   return [...foldersAround(posix.dirname(path), projectFolder), path];
 }
 
-/** Returns why a folder cannot be covered; undefined if it can. */
+/** Returns why a directory cannot become a managed directory, or undefined if it can. */
 export function obstacleOf(
   folder: string,
   facts: CoverFacts,

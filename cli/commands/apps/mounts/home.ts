@@ -1,4 +1,7 @@
-/** The client's part of the rule that the Compose file at home is the truth. The agent enforces it; see agent/spec/home/project_home.ts. */
+/**
+ * The client side of the rule that an application with a home node is deployed only from its project
+ * directory on that node. The agent enforces the rule; see agent/spec/home/project_home.ts.
+ */
 
 import { existsSync } from "node:fs";
 import { relative } from "node:path";
@@ -17,10 +20,13 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
 import { isRootOnNode, rootAccess } from "../deployment/root.ts";
 
-/** A deployment or job. */
+/** The parts of a deployment or job that the home node checks need. */
 export type AtHome = Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">;
 
-/** Returns `Application.home` for a deployment or job. Throws {@linkcode CommandError} if the application has its home elsewhere. */
+/**
+ * Returns `Application.home` for a deployment or job. Throws {@linkcode CommandError} if the application
+ * belongs to another home node or project directory.
+ */
 export function planHome(
   { project, known, services, options, action, io, isJob = false }: AtHome & { isJob?: boolean },
 ): ProjectHome | undefined {
@@ -44,7 +50,10 @@ export function planHome(
   return home;
 }
 
-/** Returns the real paths, plain or covered, that the deployed services mount once they are planned. */
+/**
+ * Returns the host paths, both bind mounts and managed directories, that the deployed services mount. Call
+ * this after the mounts are planned.
+ */
 export function mountedPaths({ project: { application }, known, services }: AtHome) {
   const volumes = [application.folders, known.folders].flatMap((folders) => folders?.volumes ?? []);
   return application.services.filter(({ name }) => services.length === 0 || services.includes(name))
@@ -56,7 +65,10 @@ export function mountedPaths({ project: { application }, known, services }: AtHo
     );
 }
 
-/** Throws {@linkcode CommandError} if a folder that is to be a home overlaps one that this node allows all workloads. */
+/**
+ * Throws {@linkcode CommandError} if a future project directory overlaps a path that this node lets every
+ * workload mount.
+ */
 export function requireClosedFolder(
   folder: string,
   { root, action }: { root: RootAccess; action: string },
@@ -72,13 +84,19 @@ export function requireClosedFolder(
   ));
 }
 
-/** Throws like {@linkcode requireClosedFolder} if the planned services have real paths of the project. */
+/**
+ * Applies {@linkcode requireClosedFolder} to the project directory, if the planned services mount paths
+ * inside it.
+ */
 export function checkProjectFolder(deployment: AtHome): void {
   if (!hasHome(deployment)) return;
   requireClosedFolder(deployment.project.folder, { ...deployment, root: rootAccess(deployment)! });
 }
 
-/** Returns the host paths that all services of root's project get, and those that they had; undefined for other users. */
+/**
+ * Returns the host paths that the project's services will mount, and the ones that they mounted before.
+ * Returns undefined unless root deploys on a node.
+ */
 export function hostMountsOf(
   { allowances }: { allowances: readonly { source: string }[] },
   { typedPaths = [], ...deployment }: AtHome & { typedPaths?: readonly (string | undefined)[] },
@@ -101,19 +119,25 @@ export function hostMountsOf(
   return { wanted, deployed };
 }
 
-/** Notes on this node that a folder is a project, and which paths its services can write. */
+/** Records the project directory on this node, and which paths its services can write. */
 export async function recordProjectFolder(deployment: AtHome): Promise<void> {
   await recordWritablePaths(deployment);
   if (hasHome(deployment)) await rootAccess(deployment)!.addProject(deployment.project.folder);
 }
 
-/** Adds the host paths that root's deployment or job lets services write to the node's write history. */
+/**
+ * Adds the host paths that services will be able to write to the node's write history. Does nothing unless
+ * root runs the command on a node.
+ */
 export async function recordWritablePaths(deployment: AtHome): Promise<void> {
   const paths = mountedPaths(deployment).filter(({ isReadOnly }) => !isReadOnly).map(({ path }) => path);
   await rootAccess(deployment)?.recordWritable(paths);
 }
 
-/** Returns the present services with real paths that a deployment leaves as they are. Only the agent knows that of orphans. */
+/**
+ * Returns the existing services with bind mounts that a deployment leaves unchanged. Orphans are not
+ * considered, because only the agent knows whether they stay.
+ */
 function keptServices(
   { merge }: ComposeApplication["application"],
   { services, known }: Pick<AtHome, "services" | "known">,

@@ -1,10 +1,13 @@
-/** The questions at a project's home that `--yes` does not answer. */
+/** Confirmation prompts on a project's home node that `--yes` does not answer. */
 
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
 import { insist } from "../deployment/question.ts";
 
-/** Asks before a deployment undoes what `update` has done. Throws like {@linkcode insist}. */
+/**
+ * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. Throws like
+ * {@linkcode insist}.
+ */
 export async function confirmReverts(deployment: Deployment): Promise<void> {
   const { project: { application }, known, services, isAtHome } = deployment;
   const reverted = staleImages(deployment).filter(({ service }) =>
@@ -21,7 +24,10 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   });
 }
 
-/** Asks before `run` starts the image of the Compose file on data that the image of an `update` has used since. Throws like {@linkcode insist}. */
+/**
+ * Asks for confirmation before `run` starts the Compose file's older image on data that a newer image, set by
+ * `hypercore update`, has already used. Throws like {@linkcode insist}.
+ */
 export async function confirmOlderJob(service: string, job: Mounting): Promise<void> {
   const stale = staleImages(job).find((each) => each.service === service);
   if (stale === undefined) return;

@@ -1,4 +1,7 @@
-/** Applies `--mount-data`. The agent refuses what needs a choice and has none; see agent/scheduling/apps/origins/. */
+/**
+ * Applies `--mount-data`, which says whether a mount keeps its old data when its source changes. The agent
+ * rejects a change that needs this choice and lacks it; see agent/scheduling/apps/origins/.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import {
@@ -20,16 +23,16 @@ import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployOptions } from "../deployment/deployment.ts";
 
-/** The mounts that go on with their volumes, whatever the Compose file says. */
+/** The mounts that keep their existing volumes, whatever source the Compose file gives. */
 export interface KeptMounts {
-  /** The project's services, in which these mounts have their volumes. */
+  /** The project's services, with the kept mounts pointing to their existing volumes. */
   readonly services: readonly Service[];
   readonly sources: MountSources;
-  /** One for each path of the project that is not used. */
+  /** One message for each project path that is ignored because its mount keeps a volume. */
   readonly lines: readonly string[];
 }
 
-/** Throws {@linkcode UsageError} if `--mount-data` names no mount of these services. */
+/** Throws {@linkcode UsageError} if `--mount-data` names a mount that none of these services has. */
 export function checkChoices(
   services: readonly Service[],
   { mountData = [] }: Pick<DeployOptions, "mountData">,
@@ -38,7 +41,10 @@ export function checkChoices(
   if (problem !== undefined) throw new UsageError(printable(problem, Infinity));
 }
 
-/** Returns what the user keeps, now or by an earlier choice, of a project as it was read. */
+/**
+ * Returns the project's mounts that keep their existing volumes, because of `--mount-data` in this or an
+ * earlier deployment.
+ */
 export function planKeptMounts(
   { project, known, options, isAtHome }: Pick<Deployment, "project" | "known" | "options" | "isAtHome">,
 ): KeptMounts {
@@ -71,7 +77,7 @@ export function planKeptMounts(
     })
   );
   const chosen = candidates.filter(({ choice }) => choice === "keep");
-  // The choice for a folder holds for the other mounts in it.
+  // The choice for a directory also applies to other mounts inside that directory.
   const kept = candidates.filter(({ choice, path, guard }) =>
     choice === "keep" ||
     chosen.some((outer) =>

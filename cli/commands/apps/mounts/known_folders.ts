@@ -1,4 +1,4 @@
-/** What the cluster and this node remember of a project's folders. */
+/** What the cluster and this node have recorded about a project's directories. */
 
 import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
@@ -10,7 +10,7 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** Returns what the cluster remembers of a project's folders. */
+/** Fetches what the cluster has recorded about a project's directories and home node. */
 export function knownFolders(
   { application }: ComposeApplication,
   { api, action }: { api: Api; action: string },
@@ -18,7 +18,10 @@ export function knownFolders(
   return api.client(AppService).getFolders({ application: application.name }).catch(api.failure(action));
 }
 
-/** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
+/**
+ * Reads a project. If an interrupted command left directories half converted to managed directories, lets the
+ * agent finish the conversion, and reads the project again.
+ */
 export async function readSettled(
   read: () => Promise<ComposeApplication>,
   { options, io }: Pick<Deployment, "options" | "io">,
@@ -33,7 +36,10 @@ export async function readSettled(
   return await read();
 }
 
-/** Throws {@linkcode CommandError} if the path of a covered folder shows other files than those that the services would get. */
+/**
+ * Throws {@linkcode CommandError} if the path of a managed directory does not show the files that the
+ * services would get, for example because the volume is not mounted there.
+ */
 export async function requireLivePaths(
   deployment: Pick<Deployment, "project" | "known" | "options" | "action" | "io">,
 ): Promise<void> {
@@ -57,7 +63,7 @@ export async function requireLivePaths(
   }
   const mounted = (await root.covers()).filter(({ isTaken }) => isTaken).map(({ volume }) => volume);
   const bare = covered.find(({ volume }) => !mounted.includes(volume));
-  // Folders outside the project may be covered on another node.
+  // No error unless this is the home node: directories outside the project may be mounted on another node.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(
     `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +

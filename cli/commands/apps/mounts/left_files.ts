@@ -1,4 +1,7 @@
-/** Keeps the first deployment after a `checkout` from starting a service on an empty or outdated folder, while its files are elsewhere. */
+/**
+ * Prevents the first deployment after a `checkout` from starting a service on an empty or outdated directory,
+ * while the real files are still on the previous home node.
+ */
 
 import { existsSync, statSync } from "node:fs";
 import { mountName } from "../../../../agent/spec/home/mount_sources.ts";
@@ -7,10 +10,13 @@ import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_p
 import { realPath } from "../../../compose/reaches.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
-/** What a clone has of a folder with data. */
+/** Entries that do not count as data, such as the placeholders that a Git clone has in a data directory. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore", "lost+found"];
 
-/** Returns which bind mounts may lack the files that they had at the former home, with the ways out; undefined if none does. */
+/**
+ * Returns an error message, with remedies, if bind mounts may lack the files that they had on the previous
+ * home node. Otherwise returns undefined.
+ */
 export function leftFilesProblem(
   { project, known: { folders, node, shared }, options }: Pick<Deployment, "project" | "known" | "options">,
 ): string | undefined {
@@ -24,7 +30,8 @@ export function leftFilesProblem(
     const path = realPath(mount.source);
     if (leftAt === `${node}:${path}` || covered.some((each) => isWithin(path, each.path))) return [];
     if (lacksFiles(mount)) return { name, text: `${path} does not have the files that are at ${leftAt}` };
-    // Nothing here tells a fresh copy from what an earlier home or a clone has left.
+    // Warn even though files exist: a fresh copy cannot be told from leftovers of an earlier deployment or a
+    // Git clone.
     return mount.readOnly ? [] : { name, text: `${path} may be older than ${leftAt}` };
   });
   if (lacking.length === 0) return undefined;
@@ -33,7 +40,7 @@ export function leftFilesProblem(
     `copy the files that you need after "hypercore down", and then deploy with the files on this node by adding ${flags}`;
 }
 
-/** Reports whether the source of a bind mount is missing, or is a writable folder without data. */
+/** Whether the source of a bind mount is missing, or is a writable directory without data. */
 export function lacksFiles({ source, readOnly }: Mount): boolean {
   if (!existsSync(source)) return true;
   if (readOnly || !statSync(source).isDirectory()) return false;

@@ -1,6 +1,7 @@
 /**
- * What becomes of the paths that the services of a project mount. facts.ts looks at them, and decide.ts gives each its kind, without I/O.
- * real_paths.ts, covering.ts and copies.ts act on that, and plan_text.ts shows it. See docs/guides/files.md.
+ * Plans how services get the paths that they mount: as bind mounts, managed directories or copies. facts.ts
+ * inspects the paths, and decide.ts classifies them without I/O. real_paths.ts, covering.ts and copies.ts act
+ * on the result, and plan_text.ts prints it. See docs/guides/files.md.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -37,22 +38,28 @@ import { formatLines } from "../../../output/mod.ts";
 export interface MountPlan {
   readonly rows: readonly PathRow[];
   readonly copies: CopyPlan;
-  /** The large read-only paths of the deployed services, and the writable ones that have no volume yet. */
+  /**
+   * Large read-only paths of the deployed services, which are sent as images. `unfilled` lists the writable
+   * paths whose volumes must still be seeded.
+   */
   readonly images: readonly SentImage[];
   readonly unfilled: readonly FilledPath[];
   readonly wanted: Protection;
-  /** Real paths of the folders that are covered now. */
+  /** The directories that this deployment converts to managed directories. */
   readonly newFolders: readonly string[];
-  /** Real paths that are created. */
+  /** Missing host paths that the deployment creates. */
   readonly missing: readonly string[];
   readonly allowances: readonly Allowance[];
-  /** About the covered folders of other applications. */
+  /** The part of the prompt about mounts of other applications' managed directories. */
   readonly sharing: Paragraph | undefined;
 }
 
 const UNPROTECTED: Protection = { copies: 0, hasBackup: false };
 
-/** Gives the services of a project their final mounts, and returns what must be done for these. Changes nothing else. */
+/**
+ * Sets the final mounts of the project's services, and returns the work needed to provide them. Changes
+ * nothing on disk or in the cluster.
+ */
 export async function planMounts(
   deployment: Omit<CoverRequest, "wanted">,
 ): Promise<{ mounts: MountPlan; cover: CoverPlan }> {
@@ -70,7 +77,7 @@ export async function planMounts(
   return { cover, mounts: { ...plan, wanted, newFolders, allowances: await planAllowances(deployment) } };
 }
 
-/** Like {@linkcode planMounts} for a job, which covers no further folder. */
+/** Like {@linkcode planMounts}, for a job. A job never creates managed directories. */
 export async function planJobMounts(job: Mounting): Promise<MountPlan> {
   const { project: { application }, known } = job;
   const { mounts, facts } = await gather(job);
@@ -82,7 +89,10 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
   return { ...plan, wanted, newFolders: [], allowances: await planAllowances(job) };
 }
 
-/** Like {@linkcode planMounts} for a first deployment from elsewhere, without asking a cluster. */
+/**
+ * Like {@linkcode planMounts}, without contacting a cluster. Assumes a first deployment that sends copies of
+ * the files.
+ */
 export async function planMountsOffline(project: ComposeApplication, action: string): Promise<CopyPlan> {
   const mounts = pathMountsOf({ project, known: create(GetFoldersResponseSchema) });
   const paths = new Map(project.localMounts.map(({ path }) => [path, inspectElsewhere(path, { project })]));
@@ -94,7 +104,10 @@ export async function planMountsOffline(project: ComposeApplication, action: str
   return copies;
 }
 
-/** Returns `DeployRequest.pending_paths`. A dry run allows nothing. */
+/**
+ * Returns `DeployRequest.pending_paths`: the paths that are not yet created. For a dry run, which changes no
+ * allowlist, also the paths that are not yet allowed.
+ */
 export function pendingPaths(
   { missing, allowances }: MountPlan,
   { isDryRun }: { isDryRun: boolean },
@@ -119,7 +132,10 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
   return { mounts, facts: { isAtHome, covered, paths: pathFactsOf(mounts, mounting) } };
 }
 
-/** Throws for rows that cannot work. Otherwise applies them to the project, except for the covering. */
+/**
+ * Applies the decided rows to the project, except for creating managed directories. Throws if a row cannot
+ * work.
+ */
 async function useRows(
   decided: readonly PathRow[],
   mounting: Mounting,

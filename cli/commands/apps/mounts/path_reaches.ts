@@ -1,4 +1,4 @@
-/** Tells which mounted paths need the user's consent. */
+/** Determines which mounted paths need the user's consent. */
 
 import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
@@ -8,8 +8,9 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /**
- * Returns the reaches of a project with these rows. At home, a path is one if it leads out of the project, or if a symbolic link leads it
- * out of a path that a service can write. Root also sees where the links in other paths and in devices lead on its node.
+ * Returns the project's external accesses, given the decided mounts. In an in-place deployment, a mounted
+ * path counts if it leads out of the project, or if a symbolic link leads it out of a path that a service can
+ * write. For root, also resolves the symbolic links in other host paths and devices on this node.
  */
 export async function reachesWith(rows: readonly PathRow[], mounting: Mounting): Promise<Reach[]> {
   const root = rootAccess(mounting);
@@ -24,7 +25,9 @@ export async function reachesWith(rows: readonly PathRow[], mounting: Mounting):
   return reaches;
 }
 
-/** Returns the path of a reach that is a folder or device of a node. */
+/**
+ * Returns the host path of an external access to a node's directory or device, or undefined for other kinds.
+ */
 export function nodePathOf({ kind, name }: Reach): string | undefined {
   if (kind === "folder") return posix.resolve("/", name.replace(/:r[ow]$/, ""));
   return kind === "device" && name.startsWith("/") ? posix.resolve(name.split(":")[0]) : undefined;

@@ -1,4 +1,4 @@
-/** Shows what becomes of each path, in the plan of a deployment. */
+/** Formats the table in a deployment plan that shows how each mounted path is provided. */
 
 import { relative } from "node:path";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
@@ -17,22 +17,25 @@ import { sizeOf } from "./sizes.ts";
 
 /** A row of the plan, and an entry of `paths` in the result of `deploy --json`. */
 export interface ShownPath extends Pick<PathRow, "kind" | "path" | "isReadOnly" | "hasCopy" | "obstacle"> {
-  /** Absent unless symbolic links lead elsewhere. */
+  /** The target of the path. Absent unless symbolic links redirect it. */
   readonly realPath?: string;
   readonly services: readonly string[];
-  /** Absent if this machine does not have its files. */
+  /** Total size of the files, in bytes. Absent if they are not on this machine. */
   readonly sizeBytes?: number;
-  /** Whether it has more files than were measured. */
+  /** Whether `sizeBytes` is only a lower bound, because not all files were measured. */
   readonly isLarger?: boolean;
   readonly isMissing: boolean;
-  /** Whether it is a path of whichever node runs a service. */
+  /** Whether the path refers to whichever node runs the service, rather than to this machine. */
   readonly isOfEachNode: boolean;
   readonly copies: number;
   readonly isBackedUp: boolean;
   readonly needsConsent: boolean;
 }
 
-/** Measures the paths of a plan. Returns none if there is nothing new to tell, unless a flag asks. */
+/**
+ * Returns the rows of the plan's path table, with measured sizes. Returns no rows if there is nothing new to
+ * report, unless a flag asks for them.
+ */
 export function shownPaths(
   plan: MountPlan,
   { reaches, ...mounting }: Mounting & { reaches: readonly PlannedReach[] },
@@ -44,7 +47,7 @@ export function shownPaths(
       plan.allowances.some(({ source }) => source === mount.source)
     );
   const isFirst = !known.isDeployed || plan.newFolders.length > 0;
-  // Whoever asks for protection must not overlook the data that gets none.
+  // A user who asks for mirrors or backups must confirm any written path that gets neither.
   const isLeftOut = (row: PathRow) =>
     row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
   const needsConsent = (row: PathRow) =>
@@ -52,7 +55,7 @@ export function shownPaths(
     isLeftOut(row);
   const isNew = isFirst || plan.allowances.length > 0 || plan.rows.some(needsConsent);
   if (!isNew && !asksForPaths(mounting)) return [];
-  // A path has one row here, even if some services get copies of it.
+  // Show one row per path, even if some services get copies of it.
   const rows = Array.from(Map.groupBy(plan.rows, ({ path }) => path).values(), (all) => ({
     ...all.find(({ kind }) => kind !== "sent") ?? all[0],
     mounts: all.flatMap(({ mounts }) => mounts),
@@ -79,7 +82,7 @@ export function shownPaths(
   });
 }
 
-/** Returns a table with one row for each path. No path is shortened, because the user agrees to it. */
+/** Formats a table with one row per path. Paths are never truncated, because the user consents to them. */
 export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder: string }): Paragraph {
   const short = (path: string) =>
     path === folder ? "." : isWithin(path, folder) ? `./${relative(folder, path)}` : path;
@@ -105,7 +108,10 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
   };
 }
 
-/** Tells root that the project's copies or backups leave out its whole folder, as they do if it has only named volumes. */
+/**
+ * Returns a notice for root if the project has mirrors or backups, but the project directory is not included
+ * in them. That happens if the project has only named volumes.
+ */
 export async function uncoveredFolderParagraph(
   { newFolders }: MountPlan,
   mounting: Mounting,

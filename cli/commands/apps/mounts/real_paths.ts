@@ -1,4 +1,7 @@
-/** The paths that services mount from the node on which root deploys: how they are sent, allowed and created. */
+/**
+ * Prepares the bind mounts on the node where root deploys: resolves their paths, adds them to the node's
+ * allowlist, and creates missing ones.
+ */
 
 import { posix } from "node:path";
 import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
@@ -19,21 +22,24 @@ import { mayBeHere } from "./facts.ts";
 import { nodePathOf } from "./path_reaches.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** An entry that the node's allowlist lacks for the application. */
+/** An entry that must be added to the node's mount allowlist for the application. */
 export interface Allowance {
   readonly entry: string;
-  /** As in the mount. */
+  /** The source path of the mount that needs the entry. */
   readonly source: string;
 }
 
-/** Returns the rows whose services get the files of this machine. */
+/** Returns the rows that are mounted in place on this machine, as bind mounts or managed directories. */
 export function rowsAtHome(rows: readonly PathRow[], { isAtHome }: Pick<Mounting, "isAtHome">): PathRow[] {
   return rows.filter(({ kind, facts }) =>
     isAtHome && facts !== undefined && ["real", "covered"].includes(kind)
   );
 }
 
-/** Returns the real paths that the deployed services lack. Throws {@linkcode CommandError} for a mount that cannot have its real path. */
+/**
+ * Returns the missing host paths that the deployed services mount. Throws {@linkcode CommandError} if a path
+ * cannot be mounted in place.
+ */
 export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): string[] {
   const { project, known, action } = mounting;
   const refuse = (service: string, reason: string) =>
@@ -82,9 +88,12 @@ export function missingFileNotes(rows: readonly PathRow[], missing: readonly str
 }
 
 /**
- * Gives the services their real paths, without symbolic links. No agent creates one: a missing folder may be a disk that is not mounted
- * yet. They keep a service at home, unless other nodes can get a copy, or may have the same read-only path outside the project.
- * Returns the rows, without the copies for which the revision has no room.
+ * Sets the services' bind mount sources to paths without symbolic links. The agent must not create these
+ * paths, because a missing directory may be a disk that is not mounted yet.
+ *
+ * A bind mount pins its service to the home node, unless other nodes can get a copy, or the path is read-only
+ * and outside the project. Returns the rows, with `hasCopy` cleared where the copy does not fit into the
+ * revision.
  */
 export async function useRealPaths(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
   const { project: { application }, known } = mounting;
@@ -103,7 +112,10 @@ export async function useRealPaths(rows: readonly PathRow[], mounting: Mounting)
   return rows.map((row) => ({ ...row, hasCopy: copied.has(row) }));
 }
 
-/** Returns what root must allow for the bind mounts that the services have in the end; nothing for other users. */
+/**
+ * Returns the allowlist entries that root must add for the services' final bind mounts. Returns none for
+ * other users.
+ */
 export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   const { project, known } = mounting;
   const root = rootAccess(mounting);
@@ -111,9 +123,9 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   const binds = bindsOf(project.application.services)
     .filter((bind) => isDeployed(bind, mounting) && (bind.mount.home !== "" || mayBeHere(bind, known)));
   const found = new Map<string, Allowance>();
-  // Of two entries for one path, the writable one counts.
+  // Sort writable mounts last, so that they override a read-only entry for the same path.
   for (const { mount } of binds.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
-    // A folder that all workloads share keeps the setuid filter that its node has chosen.
+    // A directory that is open to all workloads keeps the setuid filter that the node configured.
     const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: mount.source, access: "rw" });
     const entry = await root.missingEntry({ ...mount, allowsSetuid });
     if (entry === undefined) continue;
@@ -123,7 +135,10 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   return [...found.values()];
 }
 
-/** Throws {@linkcode CommandError} if a symbolic link leads an allowance to a path outside the project that the consent does not name. */
+/**
+ * Throws {@linkcode CommandError} if a symbolic link redirects an allowlist entry to a path outside the
+ * project that the consent prompt does not show.
+ */
 function requireReviewed({ entry, source }: Allowance, { project, action }: Mounting): void {
   const target = subjectOf(entry);
   if (target === posix.resolve("/", source) || (project.ownsFolder && isWithin(target, project.folder))) {
@@ -136,7 +151,10 @@ function requireReviewed({ entry, source }: Allowance, { project, action }: Moun
   ));
 }
 
-/** Stores allowances, which no token can use before the deployment. Returns a function that withdraws them. */
+/**
+ * Adds entries to the node's mount allowlist, reserved so that no API token can use them before the
+ * deployment. Returns a function that removes them again.
+ */
 export async function allowPaths(
   allowances: readonly Allowance[],
   mounting: Mounting,
@@ -161,7 +179,10 @@ export async function allowPaths(
   return () => kept.disposeAsync();
 }
 
-/** Stores the paths of the deployed services as the Compose files name them, for `restart`. */
+/**
+ * Stores the deployed services' mount paths as written in the Compose files, so that `restart` can resolve
+ * them again.
+ */
 export async function recordDeclaredPaths(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { project: { folder, ownsFolder }, services, isAtHome } = mounting;
   const entries = rows.flatMap(({ path, facts, mounts }) =>
@@ -178,7 +199,7 @@ export async function recordDeclaredPaths(rows: readonly PathRow[], mounting: Mo
   await rootAccess(mounting)?.declaredPaths.add(entries);
 }
 
-/** Creates missing paths as folders, as Docker does. Throws {@linkcode CommandError}. */
+/** Creates missing paths as directories, as Docker does. Throws {@linkcode CommandError}. */
 export async function createPaths(paths: readonly string[], mounting: Mounting): Promise<void> {
   for (const path of paths) {
     await rootAccess(mounting)!.createPath(path).catch((cause) => {
@@ -195,7 +216,10 @@ export function bindsIn({ mounts }: PathRow, { services }: Application): Bind[] 
   );
 }
 
-/** Adds the files that the services of a row get away from home. Returns false if the application has no room for them. */
+/**
+ * Adds a copy of the row's files, which its services get when they run on another node than the home node.
+ * Returns false if the copy would exceed the application's size limits.
+ */
 async function addCopy(row: PathRow, application: Application): Promise<boolean> {
   const content = await smallContent(row.facts!.realPath);
   if (content === undefined) return false;

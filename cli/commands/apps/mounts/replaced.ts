@@ -1,4 +1,7 @@
-/** Services that still have the old files of a path that was replaced while they were running. See docs/guides/files.md. */
+/**
+ * Detects services that still see the old files of a mounted path that was replaced while they were running.
+ * See docs/guides/files.md.
+ */
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
@@ -21,12 +24,15 @@ import { rootAccess } from "../deployment/root.ts";
 
 /** Maximum number of replicas that are inspected at the same time. */
 const MAX_PARALLEL = 16;
-/** Time for which a replica's node may take to respond, in milliseconds. */
+/** Timeout for inspecting one replica, in milliseconds. */
 const INSPECT_MS = 10_000;
-/** Codes of a replica that is gone, or whose node does not respond. That must not keep the other services from being deployed. */
+/**
+ * Error codes that mean that a replica is gone or its node does not respond. They are ignored, so that the
+ * other services can still be deployed.
+ */
 const ABSENT = [Code.NotFound, Code.Unavailable, Code.DeadlineExceeded];
 
-/** A replaced mount of a replica. */
+/** A replica's mount whose source path has been replaced since the replica started. */
 export interface StaleMount {
   service: string;
   workloadId: string;
@@ -34,8 +40,9 @@ export interface StaleMount {
 }
 
 /**
- * Returns the services that a deployment must recreate for their replaced mounts, and its part of the question. Call it once the services
- * have their final mounts. Throws {@linkcode CommandError} if one would switch away from an unmounted file system.
+ * Returns the services that must be recreated because a mounted path was replaced, and the matching part of
+ * the prompt. Call this once the services have their final mounts. Throws {@linkcode CommandError} if the
+ * path's file system was unmounted, so that a service would get the directory beneath it.
  */
 export async function planReplacedMounts(
   deployment: Deployment,
@@ -50,11 +57,12 @@ export async function planReplacedMounts(
     ...deployment,
     services: planned.map(({ service }) => service),
   });
-  // With another source in the Compose file, the owner has chosen what the service gets.
+  // Ignore mounts whose source has changed in the Compose file: the user has then chosen what the service
+  // gets.
   const stale = replicas.flatMap(staleMountsOf).filter(({ service, mount: { source, target } }) =>
     planned.some(({ mount, ...each }) =>
       each.service === service && mount.target === target &&
-      // A node other than the home node reports the path in the volume.
+      // Nodes other than the home node report the path inside the volume's storage.
       (realPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
     )
   );
@@ -62,7 +70,7 @@ export async function planReplacedMounts(
   return { services: [...new Set(stale.map(({ service }) => service))], paragraph: paragraphOf(stale) };
 }
 
-/** Returns what the nodes say about the replicas of these services, without the replicas whose nodes do not respond. */
+/** Inspects the replicas of these services. Omits replicas whose nodes do not respond. */
 export async function inspectReplicas(
   application: string,
   { services, api, action }: { services: readonly string[]; api: Api; action: string },
@@ -79,7 +87,7 @@ export async function inspectReplicas(
   return found.filter((each) => each !== undefined);
 }
 
-/** Returns the replaced mounts of a replica. Nodes of version 0.4.0 report none. */
+/** Returns a replica's mounts whose source paths have been replaced. Nodes of version 0.4.0 report none. */
 export function staleMountsOf({ workload, replacedMounts }: InspectResponse): StaleMount[] {
   const { id, sourceRequest } = workload!;
   return replacedMounts.map((mount) => ({
@@ -89,7 +97,10 @@ export function staleMountsOf({ workload, replacedMounts }: InspectResponse): St
   }));
 }
 
-/** Throws {@linkcode CommandError} if a new start would give a service the directory beneath an unmounted file system. */
+/**
+ * Throws {@linkcode CommandError} if restarting a service would give it the directory beneath a file system
+ * that is no longer mounted.
+ */
 export function requireMounted(
   stale: readonly StaleMount[],
   { application, action }: { application: string; action: string },
@@ -104,7 +115,10 @@ export function requireMounted(
   ));
 }
 
-/** Asks, despite `--yes`, if the application has had one of its paths on a file system that is unmounted now. Throws like {@linkcode insist}. */
+/**
+ * Asks for confirmation, even with `--yes`, if one of the application's paths used to be on a file system
+ * that is no longer mounted. Throws like {@linkcode insist}.
+ */
 export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { known, options, action, io } = mounting;
   const lines = [];
@@ -126,7 +140,7 @@ export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: 
   });
 }
 
-/** Stores on which file systems the paths of the deployed services are. */
+/** Records which file system each path of the deployed services is on. */
 export async function recordDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   await rootAccess(mounting)?.sourceDisks.record(deployedPaths(rows, mounting));
 }

@@ -12,8 +12,9 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { rowsAtHome } from "./real_paths.ts";
 
 /**
- * Throws {@linkcode CommandError} if a first deployment would write a path that an application from the same Compose file writes. One
- * forgotten `-p` would otherwise start a second database on its files.
+ * Throws {@linkcode CommandError} if a first deployment would write to a path that another application from
+ * the same Compose file already writes. Otherwise a forgotten `-p` would start a second database on the same
+ * files.
  */
 export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { project: { application, covered }, known, api, action } = mounting;
@@ -36,7 +37,7 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     }
   }
   for (const [name, path] of writers) {
-    // An application that was deployed through the API has no files.
+    // An application that was deployed directly through the API has no stored project.
     const other = await api.client(AppService).getProject({ application: name }).catch((error) =>
       ConnectError.from(error).code === Code.NotFound ? undefined : api.failure(action)(error)
     );
@@ -51,7 +52,10 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
   }
 }
 
-/** Returns the real paths of the Compose files that were named, or else found, for a project. */
+/**
+ * Returns the resolved paths of a project's Compose files: the ones given with `-f`, or else the ones found
+ * in its directory.
+ */
 function composeFiles({ folder, files, arguments: words }: Project): Set<string> {
   const named = words.filter((_, at) => words[at - 1] === "-f");
   const found = files.map(({ path }) => path).filter((path) => /^[^/]+\.ya?ml$/.test(path));

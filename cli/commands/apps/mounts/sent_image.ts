@@ -16,16 +16,19 @@ interface Descriptor {
   readonly size: number;
 }
 
-/** The image of a path. */
+/** An image that carries the files of a large read-only path. */
 export interface SentImage {
   readonly path: string;
   readonly name: string;
-  /** Of its manifest. */
+  /** Digest of the image's manifest. */
   readonly digest: string;
   readonly layer: Descriptor;
 }
 
-/** Reads all files at a path, and keeps none. Throws an Error if one cannot be read or sent. */
+/**
+ * Computes the image digests for a path by streaming all its files, without keeping them. Throws if a file
+ * cannot be read or put into an image.
+ */
 export async function describeImage(path: string, name: string): Promise<SentImage> {
   const hash = createHash("sha256");
   let size = 0;
@@ -37,7 +40,10 @@ export async function describeImage(path: string, name: string): Promise<SentIma
   return { path, name, layer, digest: documentsOf(layer).manifest.descriptor.digest };
 }
 
-/** Uploads an image, without its layer if the cluster has that. Throws CommandError, also if the files have changed meanwhile. */
+/**
+ * Uploads an image. Skips the layer if the cluster already has it. Throws CommandError on failure, or if the
+ * files have changed since {@linkcode describeImage}.
+ */
 export async function sendImage(
   { path, name, layer }: SentImage,
   { api, interrupt, io }: Pick<SendOptions, "api" | "interrupt" | "io">,
@@ -61,7 +67,10 @@ export async function sendImage(
   await sendImages(archive, { api, interrupt, io, action, name, size: layer.size });
 }
 
-/** The files keep their times, from which web servers tell their clients that a file has changed. */
+/**
+ * Yields the image layer for a path. Keeps the modification times, because web servers use them to tell
+ * clients that a file has changed.
+ */
 function layerOf(path: string): AsyncGenerator<Uint8Array> {
   const entries = entriesAt(path, IMAGE_ENTRY).map((entry) => {
     if (!basename(entry.name).startsWith(".wh.")) return entry;
@@ -72,7 +81,10 @@ function layerOf(path: string): AsyncGenerator<Uint8Array> {
   return archiveOf(entries, { hasTimes: true });
 }
 
-/** Returns the documents of an OCI layout. They name no architecture, so that any node accepts them. */
+/**
+ * Returns the config, manifest and index of an OCI image layout. They specify no architecture, so that any
+ * node accepts the image.
+ */
 function documentsOf(layer: Descriptor) {
   const config = document("config", { os: "linux", rootfs: { type: "layers", diff_ids: [layer.digest] } });
   const manifest = document("manifest", { schemaVersion: 2, config: config.descriptor, layers: [layer] });

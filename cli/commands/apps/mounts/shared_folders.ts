@@ -1,4 +1,7 @@
-/** Mounts at, in or around a covered folder of another application. They stay mounts of that node, which gives them the live files. */
+/**
+ * Handles mounts that overlap another application's managed directory. They stay bind mounts on that
+ * directory's node, where they see the live files.
+ */
 
 import { namedNode, overlaps } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
@@ -9,26 +12,30 @@ import { formatLines } from "../../../output/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 
-/** A mount that gets the live files of another application's folder. */
+/** A bind mount that gets the live files of another application's managed directory. */
 export type Sharing = Bind & { folder: SharedFolder };
 
 type Known = Pick<GetFoldersResponse, "shared" | "homes">;
 
-/** Ties the services with such mounts to the node of the folder, and returns the mounts. */
+/**
+ * Finds the bind mounts that overlap another application's managed directory, and pins their services to that
+ * directory's node. Returns the mounts.
+ */
 export function useSharedFolders({ application: { services } }: ComposeApplication, known: Known): Sharing[] {
   return bindsOf(services).flatMap((bind) => {
     const folder = known.shared.find((each) => isMeant(each, { bind, known }));
     const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
-    // Its other real paths no longer name the node once they are covered.
+    // Consider only this mount, because the service's other bind mounts stop pinning it once they become
+    // managed directories.
     const named = namedNode({ ...template, mounts: [bind.mount] });
     if (named === undefined) template.constraints.push(`node.name=${folder.node}`);
     return { ...bind, folder };
   });
 }
 
-/** Returns the question about the mounts that the application does not have yet. */
+/** Returns the part of the prompt that asks about new mounts of other applications' managed directories. */
 export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined {
   const added = all.filter(({ folder, path }) => !folder.mounts.some(({ mount }) => mount!.source === path));
   if (added.length === 0) return undefined;
@@ -39,7 +46,7 @@ export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined
   return { text: formatLines([...new Set(lines)]), general: [advice], needsConsent: true };
 }
 
-/** Reports whether a mount means this folder, and not the same path on another node. */
+/** Whether a bind mount refers to this managed directory, rather than to the same path on another node. */
 function isMeant(
   folder: SharedFolder,
   { bind: { service, path }, known }: { bind: Bind; known: Known },
@@ -49,7 +56,8 @@ function isMeant(
   const named = namedNode(service.template!);
   if (named !== undefined) return named === folder.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
-  // A service that has had all its files from the folder follows it to a new home.
+  // A service whose mount was entirely inside the managed directory follows that directory to a new home
+  // node.
   const follows = path.length >= folder.path.length &&
     folder.mounts.some(({ mount }) => mount!.source === path);
   return used.length === 0 || used.includes(folder.node) || follows;

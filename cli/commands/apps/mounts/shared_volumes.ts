@@ -1,6 +1,8 @@
 /**
- * Volumes that several of Docker's projects have shared. Each belongs to the application that has moved in first, and is mounted beside the
- * data directory of its home. The others mount that path, like any covered folder. See docs/guides/several-projects.md.
+ * Handles volumes that several Docker projects shared before they were migrated. Each volume belongs to the
+ * application that was migrated first, and is mounted beside the data directory on that application's home
+ * node. The other applications bind-mount that path, like any managed directory. See
+ * docs/guides/several-projects.md.
  */
 
 import { join } from "node:path";
@@ -17,18 +19,21 @@ import { needsCover } from "../../../../runtime/volumes/mount_table.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 
-/** Returns the real path at which this node shows a shared volume. */
+/** Returns the host path at which this node mounts a shared volume. */
 export function sharedVolumePath(volume: string, { options }: Pick<Deployment, "options">): string {
   return `${Deno.realPathSync(options.dataDir)}-shared/${volume}`;
 }
 
-/** Returns the names of an application's own volumes that others share. */
+/** Returns the names of the application's own volumes that other applications also mount. */
 export function ownSharedVolumes({ known }: Pick<Deployment, "known">): string[] {
   return (known.folders?.origins ?? []).filter(({ isShared, isIncomplete }) => isShared && !isIncomplete)
     .map(({ volume }) => volume);
 }
 
-/** Returns the volumes that a move mounts for its later projects. Throws {@linkcode CommandError} if this node cannot mount one. */
+/**
+ * Returns the volumes that a migration from Docker mounts on the host for the projects that it migrates
+ * later. Throws {@linkcode CommandError} if this node cannot mount one.
+ */
 export async function planSharedVolumes(deployment: Deployment): Promise<{ path: string; volume: string }[]> {
   const all = (deployment.options.sharedVolumes ?? []).map((volume) => ({
     path: sharedVolumePath(volume, deployment),
@@ -46,7 +51,7 @@ export async function planSharedVolumes(deployment: Deployment): Promise<{ path:
   return all;
 }
 
-/** Returns the mounts of the volumes that other applications share with this one. */
+/** Returns this application's mounts of shared volumes that belong to other applications. */
 export function mountsOfOthers({ project, known }: Sharer) {
   return project.application.services.flatMap((service) =>
     service.template!.mounts.filter(({ type }) => type === "volume").flatMap((mount) => {
@@ -54,14 +59,17 @@ export function mountsOfOthers({ project, known }: Sharer) {
         [each.volume, each.dockerVolume].includes(mount.source)
       );
       if (shared === undefined) return [];
-      // Like any volume that no application has, it can get a new owner.
+      // A shared volume that is no longer mounted or used can get a new owner, like any unowned volume.
       const isFree = shared.path === "" && !shared.isUsed && !shared.isOutdated;
       return isFree && mount.source === shared.volume ? [] : { service, mount, shared };
     })
   );
 }
 
-/** Replaces those mounts by the paths of the volumes. Throws {@linkcode CommandError} if one would get other files than the current ones. */
+/**
+ * Replaces mounts of other applications' shared volumes with bind mounts of the volumes' host paths. Throws
+ * {@linkcode CommandError} if a service would not get the volume's current files.
+ */
 export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): void {
   for (const { service, mount, shared } of mountsOfOthers(sharer)) {
     const { source, subpath, target, readOnly } = mount;
@@ -76,7 +84,7 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
       ));
     }
     const bind = { type: "bind", source: join(shared.path, subpath), target, readOnly };
-    // A move validates all applications before the path exists.
+    // A migration from Docker validates all applications before the shared path exists.
     const createSource = sharer.options.fromDocker;
     mounts[mounts.indexOf(mount)] = create(MountSchema, { ...bind, createSource });
   }
@@ -90,7 +98,11 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
   return `is not mounted on any node; first run "hypercore checkout ${application} DIR" as root on a node`;
 }
 
-/** Throws {@linkcode CommandError} if other applications run with a shared volume of these covers, or can write to a covered folder. `except` names applications that leave too. */
+/**
+ * Throws {@linkcode CommandError} if another running application uses one of these shared volumes, or can
+ * write to one of these managed directories. Ignores the applications in `except`, which are being removed
+ * too.
+ */
 export async function requireNoSharers(
   covers: readonly Cover[],
   { known, api, action, except }: Pick<Deployment, "known" | "api" | "action"> & {

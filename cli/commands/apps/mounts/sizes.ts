@@ -3,14 +3,14 @@ import { lstatSync } from "node:fs";
 /** Maximum number of files that are counted for one row of a plan. With more, the row shows a lower bound. */
 export const MAX_MEASURED_FILES = 20_000;
 
-/** The total length of some files. */
+/** The total size of a set of files. */
 export interface Size {
   readonly bytes: number;
-  /** Whether there are more files, which are too many or cannot be read. */
+  /** Whether `bytes` is only a lower bound, because there were too many files or some were unreadable. */
   readonly isPartial: boolean;
 }
 
-/** Returns the size of a file, or of the files in a folder. Follows no symbolic link. */
+/** Returns the size of a file, or of all files in a directory. Does not follow symbolic links. */
 export function sizeOf(path: string, maxFiles = MAX_MEASURED_FILES): Size {
   const found = [path];
   let bytes = 0;

@@ -12,8 +12,9 @@ import { protectionOf } from "../deployment/protection.ts";
 const OFFERED = "every=1h";
 
 /**
- * Offers `--backup` if offsite backups would lack a path that a service writes, and returns its value if the user accepts. It asks
- * once for each path, and only at a terminal; with `--yes`, a warning has the flag.
+ * Offers to enable `--backup` if offsite backups would miss a path that a service writes. Returns the backup
+ * policy if the user accepts. Asks once per path, and only at a terminal. With `--yes`, prints a warning that
+ * suggests the flag instead.
  */
 export async function offerBackup(deployment: Deployment): Promise<BackupFields | undefined> {
   const { project: { application }, known, options, isAtHome, isDryRun, action, notes, api, io } = deployment;

@@ -11,8 +11,9 @@ const COMMAND = '"hypercore settings set acme letsencrypt"';
 const NOT_PUBLIC = /^\*|^[^.]*$|\.(localhost|local|internal|test|invalid|example|lan|home|home\.arpa)$/;
 
 /**
- * Offers HTTPS if a deployment brings a new public domain to a cluster without a certificate authority. Only an administrator at a terminal
- * can accept the authority's terms; with `--yes`, and for all others, a note has the command.
+ * Offers to enable HTTPS if a deployment adds a public domain to a cluster without a certificate authority.
+ * Only an administrator at a terminal can accept the authority's terms. Otherwise, and with `--yes`, prints a
+ * note with the command to run.
  */
 export async function offerHttps(
   { project, services, options, action, notes, api, io }: Deployment,

@@ -7,14 +7,14 @@ import type { CoverPlan } from "../mounts/cover_plan.ts";
 import { type MountPlan, pendingPaths } from "../mounts/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
-/** A deployment with all that it will do. The user agrees to this, and no later step changes it. */
+/** A fully planned deployment. The user confirms this plan, and no later step changes it. */
 export interface Planned extends Readonly<Deployment> {
   readonly consent: Consent;
   readonly mounts: MountPlan;
   readonly cover: CoverPlan;
-  /** Set with `--from-docker`. */
+  /** The plan for migrating the project from Docker. Set only with `--from-docker`. */
   readonly move?: MovePlan;
-  /** Its part of the question. */
+  /** This deployment's sections of the confirmation prompt. */
   readonly paragraphs: readonly Paragraph[];
   /** Fields for the result of `--json`. */
   readonly json: Readonly<Record<string, unknown>>;
@@ -22,14 +22,20 @@ export interface Planned extends Readonly<Deployment> {
 
 /** A plan that is being carried out. */
 export interface Attempt extends Planned {
-  /** The steps add what they produce, such as the digests of images. */
+  /**
+   * The request to send to the agent. The preparation steps add their results to it, such as image digests.
+   */
   readonly request: DeployRequest;
 }
 
-/** Returns a plan with its request, which shares no object with it. */
+/**
+ * Returns the plan together with its `DeployRequest`. The request is a deep copy, so changing it leaves the
+ * plan intact.
+ */
 export function attemptOf(planned: Planned): Attempt {
   const { project: { application }, mounts, move, services, recreated, options, isDryRun } = planned;
-  // Such a service would be refused before its image has come from Docker.
+  // The agent would reject a service with `pull_policy: never` before its image has been imported from
+  // Docker.
   const neverPulls = move?.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
   );

@@ -20,7 +20,10 @@ export async function readProject(
   return await readWithUserHome({ ...input, services }, { options, io });
 }
 
-/** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */
+/**
+ * Returns the named services, or all services if `given` is empty. Throws {@linkcode UsageError} for an
+ * unknown name.
+ */
 export function selectServices({ name, services }: Application, given: readonly string[]): Service[] {
   return given.length === 0 ? services : given.map((text) => {
     const found = services.find(({ name }) => name === serviceNameOf(text));
@@ -30,7 +33,7 @@ export function selectServices({ name, services }: Application, given: readonly 
   });
 }
 
-/** Returns the images to build for these services; all without names. */
+/** Returns the images to build for the named services, or for all services if `names` is empty. */
 export function buildsOf(
   names: readonly string[],
   project: ComposeApplication,

@@ -1,4 +1,4 @@
-/** What `up` does otherwise than `deploy`: it follows `docker compose up --detach`. */
+/** The ways in which `up` differs from `deploy`, in order to behave like `docker compose up --detach`. */
 
 import { create } from "@bufbuild/protobuf";
 import { AppService, MergeSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -8,7 +8,10 @@ import { UsageError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import type { DeployOptions } from "../deployment/deployment.ts";
 
-/** Returns a project as `up` deploys it. Throws {@linkcode UsageError} if `--scale` names an unknown service. */
+/**
+ * Applies the flags of `up`, such as `--scale`, to a project. Throws {@linkcode UsageError} if `--scale`
+ * names an unknown service.
+ */
 export async function projectForUp(
   project: ComposeApplication,
   { options, io }: { options: DeployOptions; io: Io },
@@ -43,7 +46,10 @@ export async function projectForUp(
   return await withExistingBuilds(merged, connectApi(options, io));
 }
 
-/** Returns a project that builds only the images that the cluster lacks, and runs the latest builds of the others. */
+/**
+ * Changes a project to build only the images that the cluster lacks. For the other images, the services use
+ * the cluster's latest build.
+ */
 export async function withExistingBuilds(project: ComposeApplication, api: Api): Promise<ComposeApplication> {
   const { application } = project;
   if (project.builds.length === 0) return project;

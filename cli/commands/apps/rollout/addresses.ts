@@ -7,8 +7,9 @@ import type { Io } from "../../../io.ts";
 const ADDRESS = /^(\w+:\/\/|)(\[[^\]]*\]|[^:/]*)(.*)$/;
 
 /**
- * Returns a line for each address of an application, as this user reaches it. A node knows only its address in the cluster, which may be
- * a private one, so the host by which the user has come takes its place. A name that no DNS has is given as a command of curl.
+ * Returns one line per address of an application, in the form that works from the user's machine. A node
+ * knows only its cluster address, which may be private, so that is replaced with the host through which the
+ * user connected. A name without a DNS record is shown as a curl command.
  */
 export function addressLines(
   { urls, nodeHost, unregisteredDomain }: Pick<RolloutOutcome, "urls" | "nodeHost" | "unregisteredDomain">,
@@ -16,7 +17,7 @@ export function addressLines(
 ): string[] {
   const [, scheme, apiHost] = ADDRESS.exec(api.address.replace(/(?<=^ssh:\/\/).*@/, ""))!;
   const isOnNode = scheme === "" && isOwnMachine(apiHost);
-  // The third word is the address of the server.
+  // The third word of SSH_CONNECTION is the server's address.
   const sshServer = io.env("SSH_CONNECTION")?.split(" ").at(2)?.replace(/.*:.*/, "[$&]");
   // A name without a dot may be an alias that only ssh knows.
   const remoteHost = scheme === "" || apiHost.includes(".") ? apiHost : undefined;

@@ -27,11 +27,17 @@ export interface Rollout {
   action: string;
   call: (options: { signal: AbortSignal; timeoutMs: number }) => AsyncIterable<RolloutEvent>;
   json?: true;
-  /** Printer of the command, whose caller prints its summary. By default, all notes are printed. */
+  /**
+   * The command's note printer; the caller then prints the summary of omitted notes. If absent, all notes are
+   * printed.
+   */
   notes?: NotePrinter;
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
-  /** Whether the caller ends a rollout that it can no longer follow. */
+  /**
+   * Whether the caller undoes the rollout if it can no longer follow it. Otherwise the rollout continues in
+   * the cluster.
+   */
   isUndone?: boolean;
   /** Further fields for `--json`. */
   fields?: Record<string, unknown>;
