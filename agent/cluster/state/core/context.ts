@@ -26,12 +26,18 @@ import { type Condition, conditionsOf, type ProbeResults } from "./liveness/cond
 export interface ClusterCoreOptions {
   node: { id: string; name: string; ip: string };
   agentVersion: string;
-  /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
+  /**
+   * Start time of the agent, in milliseconds since the Unix epoch. Must be higher than the incarnations of
+   * all earlier runs.
+   */
   incarnation: bigint;
-  /** Time before which this agent has started no container, milliseconds since the epoch; by default its incarnation. */
+  /**
+   * Time before which this agent had not started any container, in milliseconds since the Unix epoch.
+   * Defaults to `incarnation`.
+   */
   startedMs?: number;
   random: Random;
-  /** Current time, milliseconds since the epoch. */
+  /** Current time, in milliseconds since the Unix epoch. */
   nowMs: number;
   /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
   respawn: boolean;
@@ -39,11 +45,17 @@ export interface ClusterCoreOptions {
   respawnQuorum: "none" | "majority";
   /** Whether other members may have rescheduled this node's workloads while its agent was down. */
   isJoining?: boolean;
-  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
+  /**
+   * Ids of members to presume stopped rather than failed: the value of `ClusterCore.leftBehind` when the
+   * previous agent stopped. Empty if that agent did not stop gracefully.
+   */
   awaited?: readonly string[];
-  /** Reports whether all other members were revoked, so that this node need not wait for any. */
+  /** Returns whether all other members were revoked, so that this node need not wait for any of them. */
   isOnlyMember?: () => boolean;
-  /** Returns where the proxy of a member has listened before this agent started; undefined if that is unknown. */
+  /**
+   * Returns the address on which a member's proxy listened before the local agent started; undefined if
+   * unknown.
+   */
   lastProxyOf?: (nodeId: string) => { host: string; port: number } | undefined;
   /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
   tombstones?: string;
@@ -51,11 +63,14 @@ export interface ClusterCoreOptions {
   verifier?: StateVerifier;
   /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
   recordsDigest?: () => bigint;
-  /** Records with the requests of workloads. */
+  /** The stored spawn requests of workloads, which failover uses to start them again. */
   requests: StoredRequests;
   /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
   derive?: Derive;
-  /** Replaces `quietPaceOf`, for simulations that are shorter than its interval. */
+  /**
+   * Overrides `quietPaceOf`, the rate limit for low-priority state changes. Used by simulations that are
+   * shorter than the default interval.
+   */
   quietPace?: () => QuietPace;
 }
 
@@ -69,7 +84,10 @@ export class CoreContext {
   readonly requests: StoredRequests;
   /** Whether this node also reschedules standalone workloads of failed nodes. */
   readonly respawn: boolean;
-  /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
+  /**
+   * Ids of the members that are presumed stopped rather than failed until they are seen again; see
+   * `AbsentNode.isAwaited`.
+   */
   readonly awaited: Set<string>;
   readonly clock = new SteadyClock();
   readonly instances: InstanceIndex;
@@ -77,15 +95,18 @@ export class CoreContext {
   readonly replicas: ReplicaIndex;
   readonly tombstones = new Tombstones();
   readonly rank: OwnRank;
-  /** Wall-clock time, milliseconds since the epoch. */
+  /** Wall-clock time, in milliseconds since the Unix epoch. */
   wallMs: number;
   /** Ids of workloads whose instances, nodes or tombstones have changed. `ClusterCore` re-evaluates them at the end of each input. */
   readonly touched = new Set<string>();
   /** Fetches the latest state of another node. Set by `StateTracker`. */
   refresh: (nodeId: string) => void = () => {};
-  /** Asks the live nodes that were not heard from after `sinceMs` for a heartbeat. Set by `Heartbeats`. */
+  /**
+   * Requests a heartbeat from each live node that has not been heard from since `sinceMs`. Set by
+   * `Heartbeats`.
+   */
   callRoll: (sinceMs: number) => void = () => {};
-  /** Latest results of the probes of this node. */
+  /** Latest results of the health probes that this node runs on itself. */
   probes: ProbeResults = { failed: [], inDoubt: [] };
   #effects: ClusterEffect[] = [];
   readonly #counts = new Map<ClusterEffect["kind"], number>();
@@ -204,7 +225,7 @@ export class CoreContext {
     return effects;
   }
 
-  /** Returns the conditions that a node has last reported, which may be this one. */
+  /** Returns the health conditions (faults) that a node last reported. Also works for the local node. */
   conditions(nodeId: string): readonly Condition[] {
     if (nodeId === this.selfId) return this.probes.failed;
     const view = this.table.get(nodeId);
@@ -227,8 +248,9 @@ export class CoreContext {
   }
 
   /**
-   * Returns the ids of the nodes of which a majority is needed: this one, and all members that have not left. That includes those that
-   * gossip has forgotten or never reported, so neither time nor a restart turns a minority into a majority.
+   * Returns the ids of the nodes that count toward a majority: the local node, and all members that have not
+   * left. This includes members that gossip has forgotten or never reported, so that neither time nor a
+   * restart can turn a minority into a majority.
    */
   electorate(): string[] {
     const { selfId, table, requests } = this;
@@ -242,7 +264,10 @@ export class CoreContext {
     return ids;
   }
 
-  /** Counts the {@linkcode electorate}. Other nodes are included in `alive` only if they are live and were heard from after `sinceMs`. */
+  /**
+   * Counts the members that count toward a majority (`known`), and how many of them are reachable (`alive`).
+   * Another node counts as reachable only if it is live and was heard from after `sinceMs`.
+   */
   headcount(sinceMs = -Infinity): Headcount {
     const ids = this.electorate();
     const heard = ids.filter((id) => {
@@ -259,8 +284,9 @@ export class CoreContext {
   }
 
   /**
-   * Reports whether a member may have instances of which no live node knows. A live node with the rank `MAJORITY` has ended this wait, or
-   * has not just started.
+   * Returns whether this node should keep waiting after startup, because a member may run instances that no
+   * live node knows about. There is no need to wait if a live node has the rank `MAJORITY`: that node has
+   * either finished its own wait or has been running for a while.
    */
   #awaitsMembers(): boolean {
     const { table, requests, selfId } = this;
@@ -271,7 +297,10 @@ export class CoreContext {
       [...requests.memberIds()].some((id) => id !== selfId && table.get(id)?.state === undefined);
   }
 
-  /** Whether events must be hidden from some live members: nodes that run the Go original, and stock Serf agents. */
+  /**
+   * Whether some live members are not Hypercore agents, so that events must be hidden from them. These are
+   * nodes that run the upstream Go implementation, and stock Serf agents.
+   */
   get isMixed(): boolean {
     for (const { kind, life } of this.table.nodes.values()) {
       if (kind === "foreign" && life === "live") return true;
@@ -279,14 +308,15 @@ export class CoreContext {
     return false;
   }
 
-  /** Returns the ranking of all live nodes. */
+  /** Returns the rendezvous-hash ranking of all live nodes. */
   liveRanking(): Rendezvous {
     return this.#rankings.all ??= new Rendezvous(this.liveNodes());
   }
 
   /**
-   * Returns the ranking of the live nodes that would reschedule a workload: all for a replica of an application, otherwise those with
-   * `respawn`. It differs for each workload id (rendezvous hashing).
+   * Returns the ranking of the live nodes that would reschedule a workload. For a replica of an application,
+   * these are all live nodes; otherwise only the nodes with `respawn` enabled. The order differs for each
+   * workload id (rendezvous hashing).
    */
   ranking({ sourceRequest }: WorkloadState): Rendezvous {
     if (sourceRequest?.replica !== undefined) return this.liveRanking();

@@ -30,11 +30,14 @@ export interface StateVersion {
   version: bigint;
 }
 
-/** The requests that a node must have stored. Those of its other workloads are removed. */
+/**
+ * The spawn requests that a node must keep in the records for failover. The stored requests of the node's
+ * other workloads are removed.
+ */
 export interface RequestPlan {
-  /** Published states of the workloads whose requests are written or updated. */
+  /** Published states of the workloads whose spawn requests must be written or updated. */
   wanted: readonly WorkloadState[];
-  /** Ids of workloads that cannot fail over yet. Requests that they already have remain. */
+  /** Ids of workloads that cannot fail over yet. Their stored requests, if any, are left as they are. */
   kept: readonly string[];
 }
 
@@ -44,37 +47,53 @@ export interface RequestPlan {
  */
 export type ClusterEffect =
   /**
-   * Broadcasts a Serf user event without coalescing. With `agentsOnly`, the event is hidden from nodes that run the Go original,
-   * because they would parse it as a state.
+   * Broadcasts a Serf user event without coalescing. With `agentsOnly`, the event is hidden from nodes that
+   * run the upstream Go implementation, because they would parse it as a state.
    */
   | { kind: "event"; name: string; payload: Uint8Array; agentsOnly?: boolean }
-  /** Sends a `DirectMessage` to these members. Each passes it to `direct`, unless the packet is lost. */
+  /**
+   * Sends a `DirectMessage` to the given members. Each recipient handles it in `ClusterCore.direct`, unless
+   * the packet is lost.
+   */
   | { kind: "direct"; nodeIds: readonly string[]; payload: Uint8Array }
   /** Fetches the state of a node from that node: the changes since a version, or the whole state. Result: `fetched`. */
   | { kind: "fetch"; nodeId: string; since?: StateVersion }
   /** Fetches the states of all nodes from one peer. Results: `learned` for each state, then `learnedAll`. */
   | { kind: "fetch-all"; nodeId: string }
   /**
-   * Finds out whether a node's machine answers a TCP connection, by accepting or refusing it. Its kernel does so even if the agent is
-   * stalled or has crashed. Result, if it does not within `withinMs`: `machineIsSilent`.
+   * Checks whether a node's machine responds to a TCP connection attempt, by accepting or refusing it. The
+   * kernel responds even if the agent is stalled or has crashed. Result: `machineIsSilent`, only if there is
+   * no response within `withinMs`.
    */
   | { kind: "probe-machine" } & MachineProbe
-  /** Finds out whether the proxy of an unreachable node accepts a TCP connection. Result, always: `proxyProbed`. */
+  /**
+   * Checks whether the proxy of an unreachable node accepts a TCP connection. Result: `proxyProbed`, whether
+   * or not the probe succeeds.
+   */
   | { kind: "probe-proxy" } & ProxyProbe
-  /** Logs that the handling of a message has thrown: the message is malformed, or the core has a bug. */
+  /** Logs that handling a message threw an error. Either the message is malformed, or the core has a bug. */
   | { kind: "message-refused"; name: string; error: unknown }
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }
   /**
-   * Ends a local instance because the instance on node `winner` ranks higher. Publishes no tombstone, so that the other instance keeps running.
-   * `reason` explains the decision.
+   * Stops a local instance because the instance on node `winner` ranks higher. Publishes no tombstone, so
+   * that the other instance keeps running. `reason` explains the decision.
    */
   | { kind: "end-duplicate"; id: string; generation: bigint; winner: string; reason: string }
-  /** Ends a local workload that has a tombstone. `from` is the node that published it, unless this node did. */
+  /**
+   * Stops a local workload that has a tombstone. `from` is the node that published the tombstone; absent if
+   * this node did.
+   */
   | { kind: "end-stopped"; id: string; generation: bigint; from?: string }
-  /** Postpones the end of a local workload's time to live to that of another instance, milliseconds since the epoch. */
+  /**
+   * Extends the time to live of a local workload to match another instance's later expiry. `untilMs` is in
+   * milliseconds since the Unix epoch.
+   */
   | { kind: "extend"; id: string; untilMs: number }
-  /** Reschedules a failed node's workload, as an instance with this generation. Result: `rescheduled`. */
+  /**
+   * Reschedules a failed node's workload. The new instance gets the given `generation`. Result:
+   * `rescheduled`.
+   */
   | {
     kind: "reschedule";
     id: string;
@@ -86,13 +105,25 @@ export type ClusterEffect =
   }
   /** Asks the witness `nodeId` which of the nodes in `about` it cannot reach. Result: `witnessed`. */
   | { kind: "ask-witness"; nodeId: string; about: readonly string[] }
-  /** Asks the mirrors of an unreachable node's workloads whether it still writes to them. Result, always: `mirrorsAnswered`. */
+  /**
+   * Asks the mirror nodes of an unreachable node's workloads whether that node is still writing to them.
+   * Result: `mirrorsAnswered`, even if they do not respond.
+   */
   | { kind: "ask-mirrors"; nodeId: string; workloads: readonly WorkloadState[] }
-  /** Takes a mirrored workload and its group from a reachable node, if this one has copies in sync. */
+  /**
+   * Takes over a mirrored workload, and the workloads that share its volumes, from a node that is still
+   * reachable. Requires in-sync copies on the local node.
+   */
   | { kind: "relieve"; nodeId: string; workload: WorkloadState }
-  /** Updates the records with the requests of this node's workloads. Repeated periodically, so a failure needs no result. */
+  /**
+   * Updates the records that store the spawn requests of this node's workloads. Has no result, because the
+   * effect is repeated periodically.
+   */
   | { kind: "store-requests" } & RequestPlan
-  /** Removes the stored requests of an unreachable node's workloads that were stopped or run elsewhere. Repeated likewise. */
+  /**
+   * Removes the stored spawn requests of an unreachable node's workloads that were stopped or now run
+   * elsewhere. Has no result, because the effect is repeated periodically.
+   */
   | { kind: "remove-requests"; nodeId: string; ids: readonly string[] }
   /** Compares this node's records with those of node `nodeId`, which has announced `digest`. */
   | { kind: "compare-records"; nodeId: string; digest: bigint }
@@ -111,42 +142,52 @@ export type ClusterEffect =
    * or another node (`relay`).
    */
   | { kind: "refused"; nodeId: string; via: "event" | "owner" | "relay" }
-  /** Emits a message to the event stream and the log. With `isShared`, other nodes get it too, because only this one knows. */
+  /**
+   * Emits a message to the event stream and the log. `isShared` also sends it to other nodes, for facts that
+   * only this node knows.
+   */
   | { kind: "note"; nodeId: string; text: string; isShared?: true };
 
-/** A probe of a node's hop port. */
+/** A TCP probe of the port on which a node's proxy accepts requests from other nodes. */
 export interface ProxyProbe {
   nodeId: string;
   address: ClusterMember["address"];
-  /** Monotonic time of its start, milliseconds. */
+  /** Start time of the probe on the monotonic clock, in milliseconds. */
   atMs: number;
 }
 
-/** A probe of a node's machine. */
+/** A TCP probe that checks whether a node's machine is up, regardless of its agent. */
 export interface MachineProbe {
   nodeId: string;
-  /** Duration, milliseconds. */
+  /** How long to wait for a response, in milliseconds. */
   withinMs: number;
-  /** Its planned end on the core's monotonic clock, which tells it from other probes of that machine. */
+  /**
+   * Planned end of the probe on the core's monotonic clock, in milliseconds. Also distinguishes this probe
+   * from other probes of the same machine.
+   */
   endMs: number;
 }
 
 /** Result of the effect `ask-mirrors`. */
 export interface HolderReport {
   workloads: readonly MirrorReport[];
-  /** Whether the tunnel to the node does not work. */
+  /** Whether the network tunnel to the unreachable node is down. */
   isCutOff?: boolean;
 }
 
-/** What is known of the mirrored volumes of the workload `id` and its group. */
+/** What the mirrors report about the volumes of the workload `id` and of the workloads that share them. */
 export interface MirrorReport {
   id: string;
   /**
-   * Longest time for which a mirror in sync has received no write, milliseconds; infinity if the node has unmounted or lost a volume.
-   * `unknown` if no reachable node can tell, and `unanswered` if one that could has not this time.
+   * Longest time for which an in-sync mirror has received no write, in milliseconds. Infinity if the primary
+   * has unmounted or lost a volume. `unknown` if no reachable node has this information, and `unanswered` if
+   * a node that has it did not respond this time.
    */
   idleMs: number | "unknown" | "unanswered";
-  /** Whether a majority of each volume's voters is reachable. Unlike a `Headcount`, this counts stopped agents as missing. */
+  /**
+   * Whether a majority of each volume's voting nodes is reachable. Unlike a `Headcount`, this counts stopped
+   * agents as missing.
+   */
   hasMajority: boolean;
 }
 
@@ -193,20 +234,26 @@ export interface StateVerifier {
   verify(claim: StateClaim): SignatureStatus;
 }
 
-/** A workload that can fail over, as its node has stored it. */
+/** A workload that can fail over, as its node has stored it in the records. */
 export interface StoredInstance {
-  /** The workload as its node would publish it: without secrets. Its generation may be outdated. */
+  /**
+   * The workload's state as its node would publish it, without secrets. The generation number may be
+   * outdated.
+   */
   state: WorkloadState;
   /** The complete spawn request. */
   request: VmSpawnRequest;
 }
 
-/** What a node has stored about its workloads. */
+/** What a node has stored in the records about its workloads. */
 export interface StoredNode {
   name: string;
-  /** Whether its agent was stopped gracefully and may return. Such a node has not failed, and its containers may still run. */
+  /**
+   * Whether the node's agent was stopped gracefully and may come back. Such a node has not failed, and its
+   * containers may still be running.
+   */
   hasLeft: boolean;
-  /** At least one instance, by workload id. An instance is the same object until it changes. */
+  /** The node's instances by workload id; never empty. An instance stays the same object until it changes. */
   instances: ReadonlyMap<string, StoredInstance>;
 }
 
@@ -214,16 +261,22 @@ export interface StoredNode {
 export interface StoredRequests {
   /** Returns the ids of all nodes that have stored requests, and possibly of some that no longer have any. */
   nodeIds(): Iterable<string>;
-  /** Returns undefined if the node has stored no requests. */
+  /** Returns the workloads for which a node has stored spawn requests; undefined if there are none. */
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
   /** Returns a service's direct and indirect dependencies. */
   dependenciesOf(service: { application: string; service: string }): readonly ServiceDependency[];
-  /** Returns the templates of the services that share volumes with a replica, directly or through others. */
+  /**
+   * Returns the templates of the services that share volumes with a replica, directly or through other
+   * services.
+   */
   sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */
   memberIds(): Iterable<string>;
-  /** Returns those of {@linkcode memberIds} that have once joined gossip, and have not left. It is the same object until records change. */
+  /**
+   * Returns the ids of the members that have joined gossip at some point and have not left. The result stays
+   * the same object until the records change.
+   */
   activeMemberIds(): Iterable<string>;
 }

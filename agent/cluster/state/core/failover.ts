@@ -27,9 +27,12 @@ import { Witnesses } from "./liveness/witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
 const REPLAN_MS = 500;
-/** Interval of the check for a cluster of two members, in milliseconds. */
+/** How often to check whether the cluster has exactly two members, which needs a warning, in milliseconds. */
 const PAIR_SWEEP_MS = 60_000;
-/** Number of nodes that take turns in removing an expired workload of an unreachable node. The others follow together. */
+/**
+ * Number of nodes that take turns to remove an expired workload of an unreachable node. If none of them does,
+ * all remaining nodes try at once.
+ */
 const EXPIRY_TURNS = 8;
 
 export interface FailoverOptions {
@@ -37,21 +40,21 @@ export interface FailoverOptions {
   quorum: "none" | "majority";
   /** Publishes the tombstone of a workload. */
   bury(id: string, generation: bigint): void;
-  /** Reports whether the proxy of an unreachable node serves. */
+  /** Returns whether the proxy of an unreachable node is still serving. */
   hasProxy(nodeId: string): boolean;
   serving: Pick<Serving, "hasHaltedLater">;
 }
 
 /**
- * Reschedules this node's share of the workloads of failed nodes, and of those that live nodes have given up. Also decides which spawn
- * requests are stored for that, and when they are removed.
+ * Reschedules this node's share of the workloads of failed nodes, and of the workloads that live nodes have
+ * evicted. Also decides which spawn requests are stored for failover, and when they are removed.
  */
 export class Failover implements RescheduleView {
   readonly #context: CoreContext;
   readonly #quorum: FailoverOptions["quorum"];
   readonly #serving: FailoverOptions["serving"];
   readonly #bury: FailoverOptions["bury"];
-  /** Ids of the workloads with a time to live that only unreachable nodes have. */
+  /** Ids of the workloads that have a time to live and exist only on unreachable nodes. */
   readonly #expiring = new Set<string>();
   readonly #rescheduler: Rescheduler;
   readonly #evacuations: Evacuations;
@@ -92,7 +95,10 @@ export class Failover implements RescheduleView {
     this.#checkExpiry(id);
   }
 
-  /** Passes an extension on to this node's instance. During a move or a partition, another one may have got it. */
+  /**
+   * Tracks whether a workload can expire on an unreachable node. Also extends the local instance's time to
+   * live if another instance has a later expiry, which can happen during a move or a partition.
+   */
   #checkExpiry(id: string): void {
     const { instances, selfId } = this.#context;
     const expiresAtMs = instances.expiresAtMs(id);
@@ -107,15 +113,16 @@ export class Failover implements RescheduleView {
     }
   }
 
-  /** Returns for how long a workload has been expired, in milliseconds; a negative number if it has not. */
+  /** Returns how long ago a workload expired, in milliseconds. Negative if it has not expired. */
   #overdueMs(id: string): number {
     const { instances, wallMs } = this.#context;
     return -msUntilExpiry({ expiresAtMs: instances.expiresAtMs(id) }, wallMs);
   }
 
   /**
-   * Frees the names and stored requests of the expired workloads of unreachable nodes. That takes the same confirmation as a failover,
-   * because the other side of a partition may extend them.
+   * Publishes tombstones for the expired workloads of unreachable nodes, which frees their names and stored
+   * requests. This needs the same confirmation as a failover, because the other side of a partition may
+   * extend their time to live.
    */
   #buryExpired(): void {
     const { absent, table, selfId } = this.#context;
@@ -174,23 +181,32 @@ export class Failover implements RescheduleView {
     return (respawn || replicas.size > 0) && this.#quorum === "majority";
   }
 
-  /** Reports whether a workload of an unreachable node can start elsewhere before clients stop waiting for it. */
+  /**
+   * Returns whether a workload of an unreachable node can start on another node before waiting clients time
+   * out.
+   */
   isImminent(id: string): boolean {
     if (this.#quorum === "majority" && !this.#context.rank.hasMajority) return false;
     return (this.lost(id)?.waitMs ?? Infinity) < MAX_SWITCH_MS && this.ranking(id).size > 0;
   }
 
-  /** Reports whether a rescheduling that has had to wait may go on: the workload is still lost, and this node still has its quorum. */
+  /**
+   * Returns whether a delayed rescheduling may proceed, which requires that the workload is still lost and
+   * that this node still has quorum.
+   */
   isStillDue(id: string): boolean {
     return this.lost(id) !== undefined && (this.#quorum === "none" || this.#context.rank.hasMajority);
   }
 
-  /** Shortens the backoff of failed reschedulings, because resources may have become available. */
+  /** Shortens the backoff after failed rescheduling attempts, because resources may have become available. */
   onCapacityChanged(): void {
     this.#rescheduler.nudge(this.#context.nowMs);
   }
 
-  /** Reschedules a mirrored workload of the node `from` whether or not that has failed, if it would fail over. */
+  /**
+   * Reschedules a mirrored workload away from the node `from`, even if that node has not failed. Does nothing
+   * for a workload that cannot fail over.
+   */
   evacuate(id: string, from: string): void {
     const instance = this.#context.instances.instanceOf(id, from);
     if (!instance?.state.mirrored || !this.#decide(instance.state).failsOver) return;
@@ -274,14 +290,16 @@ export class Failover implements RescheduleView {
     const view = this.#context.table.get(best.nodeId);
     const isGivenUp = this.#isGivenUp(best);
     const failedMs = isGivenUp ? 0 : (absent ?? view)?.deadMs;
-    // The earliest possible failover. While a node still writes to its mirrors, `isAllowed` holds it back.
+    // Assume that writes have ceased, which gives the earliest possible failover. `isAllowed` delays the
+    // failover while the node is still writing to its mirrors.
     const failover = this.#decide(best.state, {
       agent: failedMs === undefined ? "stopped" : "failed",
       writes: "ceased",
     });
     if (!failover.failsOver) return undefined;
     const deadMs = failedMs ?? view?.heardMs ?? 0;
-    // Nobody may have seen an absent node fail: it can be the last one to start.
+    // Wait longer for an absent node. Nobody may have seen it fail, and it may simply be the last node to
+    // start.
     const waitMs = absent === undefined ? 0 : QUORUM_REGAINED_MS;
     const generations = this.#context.instances.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
@@ -311,18 +329,22 @@ export class Failover implements RescheduleView {
     return dependencyWait(dependencies, [...evacuated.values(), ...awaited]);
   }
 
-  /** Returns a replica as its dependents see it. Undefined if its node is unreachable and it does not fail over. */
+  /**
+   * Returns a replica's status for the replicas that depend on it. Returns undefined if the replica's node is
+   * unreachable and the replica does not fail over.
+   */
   #asDependency(id: string): AwaitedReplica | undefined {
     const { instances } = this.#context;
     const best = this.#best(id);
-    // The instance that a failover has replaced can still be listed as healthy.
+    // Use the newest generation, because the instance that a failover has replaced can still be listed as
+    // healthy.
     const [newest] = instances.live(id).toSorted((a, b) => Number(b.state.generation - a.state.generation));
     const state = (best ?? newest)?.state;
     const service = state?.sourceRequest?.replica?.service;
     if (service === undefined) return undefined;
     if (best === undefined) return { service, state };
     if (this.lost(id) === undefined) return undefined;
-    // A mirrored workload can run on without its agent.
+    // A mirrored workload can keep running while its node's agent is down.
     const runsOn = !this.#isGivenUp(best) && !this.unattended.isDue(best) &&
       this.unattended.writtenMs(id) !== undefined;
     return runsOn ? { service, state } : { service };
@@ -337,7 +359,7 @@ export class Failover implements RescheduleView {
     if (this.#isGivenUp(this.#best(lost.id)!)) {
       return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
     }
-    // Both are evaluated, so that mirrors and witnesses are asked at the same time.
+    // Avoid short-circuit evaluation, so that mirrors and witnesses are asked at the same time.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
     return this.#isConfirmed(lost) && isDue;
   }
@@ -352,10 +374,10 @@ export class Failover implements RescheduleView {
   #isConfirmed({ from, deadMs }: Pick<LostWorkload, "from" | "deadMs">): boolean {
     const { nowMs, rank, absent } = this.#context;
     const isAbsent = absent.get(from) !== undefined;
-    // A live node whose state is still unknown may have the workload.
+    // Wait until the states of all live nodes are known, because one of them may already run the workload.
     if (isAbsent && !this.#context.knowsLiveNodes) return false;
     if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
-    // An agent that starts in a minority has no majority to lose.
+    // Warn here too, because an agent that starts in a minority never sees the loss of a majority.
     if (!rank.hasMajority && !this.#hasWarned) {
       const all = this.#context.headcount();
       if (!isMajority(all)) this.majorityLost(all);
@@ -364,7 +386,8 @@ export class Failover implements RescheduleView {
     if (!rank.isSteady(nowMs)) return false;
     const hasQuorum = isMajority(count);
     if (!hasQuorum) this.#context.callRoll(deadMs);
-    // Witnesses are asked while the roll call is under way.
+    // Evaluate `agree` first, so that witnesses are asked while this node is still collecting heartbeats for
+    // the quorum.
     return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
   }
 
@@ -372,14 +395,17 @@ export class Failover implements RescheduleView {
     return failoverOf(state, { group: this.#context.requests.sharersOf(state), absence });
   }
 
-  /** Reports whether a live node has given an instance up. Its signed state says so, which needs no witnesses. */
+  /**
+   * Returns whether a live node has evicted an instance. The eviction is part of the node's signed state, so
+   * it needs no witnesses.
+   */
   #isGivenUp({ nodeId, state }: Instance): boolean {
     return state.givenUp !== "" && this.#context.instances.isLive(nodeId);
   }
 
   /**
-   * Returns the highest-ranked instance of a workload that is on a failed node, or is given up. Returns undefined if a reachable node
-   * keeps an instance, in any state.
+   * Returns the highest-ranked instance of a workload that is on a failed node or was evicted. Returns
+   * undefined if a reachable node has an instance that it has not evicted, whatever the instance's status.
    */
   #best(id: string): Instance | undefined {
     const { instances, selfId, table } = this.#context;
@@ -395,7 +421,10 @@ export class Failover implements RescheduleView {
     return dead.length > 1 ? instances.ranked(dead)[0] : dead[0];
   }
 
-  /** `ClusterEffects` (agent/node/cluster_effects.ts) performs the effect, and reports the result. */
+  /**
+   * Emits the `reschedule` effect. `ClusterEffects` (agent/node/cluster_effects.ts) performs it and reports
+   * the result.
+   */
   #start(lost: LostWorkload, generation: bigint): void {
     const { state } = this.#best(lost.id)!;
     const effect = {
@@ -407,19 +436,24 @@ export class Failover implements RescheduleView {
       createdAtMs: state.createdAtMs,
       restarts: state.restarts,
     } as const;
-    // The controller of its application starts a replica that no node has.
+    // Only standalone workloads need a standby entry. If no node has a replica, the application's controller
+    // starts it.
     if (state.mirrored && effect.request.replica === undefined) this.#evacuations.standBy(effect);
     this.#context.emit(effect);
     this.#context.note(lost.from, `Starting workload "${lost.id}" on another node, generation ${generation}`);
   }
 
-  /** Returns the complete request of a lost workload, with its host name and the digest of its image; undefined if this node has none. */
+  /**
+   * Returns the complete spawn request of a lost workload, including its host name and image digest. Returns
+   * undefined if this node has no request for it.
+   */
   #requestOf(id: string, best = this.#best(id)): VmSpawnRequest | undefined {
     if (best === undefined) return undefined;
     const { instances, requests } = this.#context;
     const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = replica && requests.templateOf(replica.application, id);
-    // The best instance's node may have failed before it stored the request that an earlier node still has.
+    // Also look at the other instances' nodes. The best instance's node may have failed before storing the
+    // request, while a previous node's record still exists.
     const stored = [best, ...instances.of(id)].values()
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
@@ -431,7 +465,7 @@ export class Failover implements RescheduleView {
       create(VmSpawnRequestSchema, {
         ...request,
         replica,
-        // The stored request may be from before an extension.
+        // Use the later expiry, because the time to live may have been extended after the request was stored.
         expiresAtMs: instances.expiresAtMs(id) > request.expiresAtMs
           ? instances.expiresAtMs(id)
           : request.expiresAtMs,
@@ -461,7 +495,10 @@ export class Failover implements RescheduleView {
     this.#removeRequests();
   }
 
-  /** Asks for the requests of this node's workloads to be stored, once they have started and another node would take them over. */
+  /**
+   * Emits the effect that stores the spawn requests of this node's workloads. A request is stored once the
+   * workload has started and another node could take it over.
+   */
   #storeRequests(): void {
     const { own, selfId, requests, respawn } = this.#context;
     // This node's workloads are not known yet.
@@ -485,8 +522,9 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Removes requests of unreachable nodes that would start a workload again that was stopped, has ended, or was stored by another
-   * node. One live node is responsible for each unreachable one. If that was only cut off, it writes its records again.
+   * Removes obsolete spawn requests of unreachable nodes. A request is obsolete if its workload was stopped,
+   * has finished, or is now stored by another node. One live node is responsible for each unreachable node.
+   * If the unreachable node was only cut off, it writes its records again later.
    */
   #removeRequests(): void {
     const { instances, tombstones, selfId, table, requests } = this.#context;
@@ -504,11 +542,14 @@ export class Failover implements RescheduleView {
   }
 }
 
-/** Reports whether `node lost` could start a workload of `spawn` with the backups of its volumes. A replica's request is in its revision. */
+/**
+ * Returns whether `node lost` could restart a standalone workload from the backups of its volumes. Always
+ * false for a replica, whose request is stored in the application's revision.
+ */
 function isRestorableByOperator(state: WorkloadState): boolean {
   const { replica, backup } = state.sourceRequest ?? {};
   if (replica !== undefined || (backup === undefined && state.backupAtMs === 0n)) return false;
-  // A stopped workload keeps its request.
+  // Treat a stopped workload as running, so that it keeps its stored request.
   const failover = failoverOf(state, state.status === "stopped" ? { status: "running" } : {});
   return failover.failsOver || failover.reason === "no-mirror";
 }
@@ -518,9 +559,12 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
 }
 
 /**
- * Reports whether a workload needs no stored request, because its application's revision has it. If its node becomes absent, the
- * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller cannot
- * ask mirrors whether their holder still writes, and the revision lacks the volumes that the image declares.
+ * Returns whether a workload needs no stored spawn request, because its application's revision contains the
+ * request. If the workload's node becomes absent, the application's controller starts the workload as a
+ * missing replica.
+ *
+ * This does not apply to a replica with volumes. The controller cannot ask the mirrors whether the primary is
+ * still writing, and the revision lacks the volumes that the image declares.
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);

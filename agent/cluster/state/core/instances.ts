@@ -20,8 +20,9 @@ function compareGenerations(a: Instance, b: Instance): number {
 }
 
 /**
- * Reports whether an instance is running. Sleeping instances count as running, because the next request wakes them up. Instances with an empty
- * status count as well: nodes that run the Go original publish only running workloads, without a status.
+ * Returns whether an instance is running. Sleeping instances count as running, because the next request wakes
+ * them up. So do instances with an empty status, because nodes that run the upstream Go implementation
+ * publish only running workloads, without a status.
  */
 export function isRunning({ status }: Pick<WorkloadState, "status">): boolean {
   return status === "running" || status === "sleeping" || status === "";
@@ -42,12 +43,18 @@ export function isServing(state: WorkloadState): boolean {
   return isHealthy(state) || (state.health === "unhealthy" && servesUnchecked(state));
 }
 
-/** Reports whether an instance runs and its start is over, whatever its health check has found. */
+/**
+ * Returns whether an instance is running and past its startup phase, regardless of the result of its health
+ * check.
+ */
 export function isPastStart(state: WorkloadState): boolean {
   return isRunning(state) && state.health !== "starting";
 }
 
-/** Reports whether an instance receives requests if no healthy one does. A failing check need not mean that requests fail. */
+/**
+ * Returns whether an instance may receive requests when no healthy instance is available. A failing health
+ * check does not necessarily mean that requests fail.
+ */
 export function isRoutable(state: WorkloadState): boolean {
   return isPastStart(state) || servesUnchecked(state);
 }
@@ -57,13 +64,19 @@ export function hasEnded({ status }: WorkloadState): boolean {
   return status === "completed" || status === "failed";
 }
 
-/** Reachability and place of the highest-ranked instance of a workload on other nodes. The place is from 1 (best) to 4. */
+/**
+ * The highest-ranked instance of a workload on other nodes: whether its node is reachable, and its priority
+ * (`place`) from 1 (best) to 4.
+ */
 export interface OtherInstance {
   isLive: boolean;
   place: number;
 }
 
-/** Returns the place of an instance from its own rank and its node's, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
+/**
+ * Returns an instance's priority among duplicates, from 1 (best) to 4, based on the instance's rank and its
+ * node's rank. See rule 3c in docs/development/rules.md.
+ */
 function placeOf(instance: Rank, node: Rank): number {
   if (instance === Rank.RESUMED) return 4;
   if (instance === Rank.MINORITY) return 3;
@@ -76,11 +89,16 @@ export interface InstanceLookups {
   isLive(nodeId: string): boolean;
   /** Reports whether a workload id has a tombstone. */
   isStopped(id: string): boolean;
-  /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */
+  /**
+   * Returns whether the node `nodeId` has confirmed, since `sinceMs`, that the local copy of its state is up
+   * to date.
+   */
   isCurrent(nodeId: string, sinceMs: number): boolean;
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
-  /** Returns a node's published rank, which applies to instances without one of their own. */
+  /**
+   * Returns a node's published rank, which applies to all of its instances that have no rank of their own.
+   */
   rank(nodeId: string): Rank;
 }
 
@@ -133,7 +151,10 @@ export class InstanceIndex {
     );
   }
 
-  /** Returns the latest end of a workload's time to live among its instances, milliseconds since the epoch; 0 for none. */
+  /**
+   * Returns the latest expiry time among a workload's instances, in milliseconds since the Unix epoch; 0 if
+   * the workload has no time to live.
+   */
   expiresAtMs(id: string): bigint {
     let latest = 0n;
     for (const { state: { sourceRequest } } of this.of(id)) {
@@ -164,8 +185,9 @@ export class InstanceIndex {
   }
 
   /**
-   * Returns the reachability and place of the highest-ranked instance on nodes other than `nodeId`; undefined if there is none.
-   * Considers instances on unreachable nodes only if no live node has an instance.
+   * Returns the reachability and priority of the highest-ranked instance on nodes other than `nodeId`;
+   * undefined if there is none. Considers instances on unreachable nodes only if no live node has an
+   * instance.
    */
   other(id: string, nodeId: string): OtherInstance | undefined {
     const others = this.of(id).filter((instance) => instance.nodeId !== nodeId);
@@ -183,7 +205,10 @@ export class InstanceIndex {
     return placeOf(state.rank, this.#lookups.rank(nodeId));
   }
 
-  /** Returns the reason why the instance on node `nodeId` must end in favor of the highest-ranked live instance, for messages. */
+  /**
+   * Returns a message that explains why the instance on node `nodeId` must stop in favor of the
+   * highest-ranked live instance.
+   */
   whyFirst(id: string, nodeId: string): string {
     const live = this.live(id);
     const [first] = live;
@@ -196,7 +221,10 @@ export class InstanceIndex {
       : "only one instance may run";
   }
 
-  /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */
+  /**
+   * Returns whether the node `nodeId` has confirmed, since `sinceMs`, that the local copy of its state is up
+   * to date.
+   */
   isCurrent(nodeId: string, sinceMs: number): boolean {
     return this.#lookups.isCurrent(nodeId, sinceMs);
   }
@@ -219,7 +247,7 @@ export class InstanceIndex {
 
 const NONE: readonly Instance[] = [];
 
-/** A local instance that must end because another one ranks higher. */
+/** A local instance that must stop because an instance on another node ranks higher. */
 export interface LostInstance {
   id: string;
   /** Id of the node with the higher-ranked instance. */
@@ -228,7 +256,10 @@ export interface LostInstance {
   reason: string;
 }
 
-/** Interval at which this node checks whether another one has confirmed its state, milliseconds. */
+/**
+ * How often to check whether the node with the higher-ranked instance has confirmed its state, in
+ * milliseconds.
+ */
 const CONFIRM_MS = 250;
 
 interface LosingInstance {
@@ -237,14 +268,16 @@ interface LosingInstance {
   /** Time since which the higher-ranked instance has been running or completed; undefined while it is neither. */
   runningMs: number | undefined;
   endedMs: number | undefined;
-  /** Time until which the other node can confirm that it still has the higher-ranked instance. */
+  /**
+   * Time of the next check whether the other node has confirmed that it still has the higher-ranked instance.
+   */
   confirmMs?: number;
 }
 
 /**
- * Detects local instances that must end because an instance on another node ranks higher. A local instance ends only after the same
- * higher-ranked instance has been running for {@linkcode DUPLICATE_HOLD_MS}. This prevents two instances from ending in favor of each
- * other.
+ * Detects local instances that must stop because an instance on another node ranks higher. A local instance
+ * stops only after the same higher-ranked instance has been running for {@linkcode DUPLICATE_HOLD_MS}. This
+ * prevents two instances from stopping in favor of each other.
  */
 export class DuplicateWatch {
   readonly #selfId: string;
@@ -257,12 +290,15 @@ export class DuplicateWatch {
     this.#instances = options.instances;
   }
 
-  /** Number of local instances that must end because an instance on another node ranks higher. */
+  /** Number of local instances that must stop because an instance on another node ranks higher. */
   get size(): number {
     return this.#lost.size;
   }
 
-  /** Reports whether the local instance of a workload is about to end, because a higher-ranked one runs on another node. */
+  /**
+   * Returns whether the local instance of a workload is about to be stopped, because a higher-ranked instance
+   * is running on another node.
+   */
   isReplaced(id: string): boolean {
     return this.#lost.get(id)?.runningMs !== undefined;
   }
@@ -286,14 +322,18 @@ export class DuplicateWatch {
     else known.runningMs ??= runningMs;
   }
 
-  /** Returns the local instances that must end now. An instance that still exists after {@linkcode END_AGAIN_MS} is returned again. */
+  /**
+   * Returns the local instances that must be stopped now. An instance that still exists after {@linkcode
+   * END_AGAIN_MS} is returned again.
+   */
   due(nowMs: number): LostInstance[] {
     const due: LostInstance[] = [];
     if (nowMs < this.nextMs()) return due;
     this.#deadline.changed();
     for (const [id, lost] of this.#lost) {
       if (this.#dueMs(lost) > nowMs) continue;
-      // The known state may be outdated: the other node may have ended its instance in favor of this one, and then lost the connection.
+      // Confirm the other node's state first. That node may have stopped its instance in favor of the local
+      // one, and then lost the connection.
       if (!this.#instances.isCurrent(lost.winner, lost.runningMs! + DUPLICATE_HOLD_MS)) {
         lost.confirmMs = nowMs + CONFIRM_MS;
         this.#instances.refresh(lost.winner);

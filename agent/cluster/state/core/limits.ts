@@ -1,10 +1,16 @@
 /** Limits, intervals and timeouts of `ClusterCore`. */
 
-/** Heartbeat interval, milliseconds. Jitter shortens it by up to a tenth. */
+/** Heartbeat interval, in milliseconds. Jitter shortens it by up to 10%. */
 export const HEARTBEAT_MS = 5_000;
-/** Number of nodes that receive each heartbeat of a node, and notice if one is missing. */
+/**
+ * Number of watchers per node. A watcher receives each of the node's heartbeats, and notices if one is
+ * missing.
+ */
 export const WATCHERS = 3;
-/** Number of nodes that a node watches if all those that it usually watches are silent. It may be cut off from most of the cluster. */
+/**
+ * Number of nodes that a node monitors if all of its usual targets are silent. In that case, the node may be
+ * cut off from most of the cluster.
+ */
 export const MAX_WATCHED = 64;
 /**
  * Number of gossip events (heartbeats and state changes) after which a node announces the digest of its records again, even if the
@@ -13,54 +19,99 @@ export const MAX_WATCHED = 64;
 export const HEARTBEATS_PER_DIGEST = 8;
 /** Number of missed heartbeats after which a node becomes stale, unless it still responds to a fetch of its state. */
 export const MISSED_HEARTBEATS = 3;
-/** Time within which a silent node becomes stale, milliseconds. It dates the failure of a node that this one had no reason to hear. */
+/**
+ * Maximum time until a silent node is marked as stale, in milliseconds. Used to estimate when a node failed
+ * if the local node was not monitoring it.
+ */
 export const MAX_UNNOTICED_MS = 30_000;
-/** Interval at which a node probes a part of itself that works, and the time without a pass after which it reports a condition. */
+/**
+ * How often a node probes each of its healthy components, and how long a probe must keep failing before the
+ * node reports a fault condition. Both are in milliseconds.
+ */
 export const [CONDITION_PROBE_MS, CONDITION_FAILURE_MS] = [8_000, 15_000];
-/** Further time for which the workloads of such a node are not rescheduled, milliseconds. Its machine may still run them. */
+/**
+ * Additional delay before the workloads of a node with an unresponsive agent are rescheduled, in
+ * milliseconds. The node's machine may still be running them.
+ */
 export const STALE_AGENT_MS = 2_600;
-/** Time by which a heartbeat may be late before the node's machine is probed, milliseconds. */
+/** How late a heartbeat may be before the node's machine is probed, in milliseconds. */
 export const HEARTBEAT_LATE_MS = 500;
-/** Time for which a machine may ignore attempts to connect to it before its node becomes stale, milliseconds. */
+/**
+ * How long a machine may leave connection attempts unanswered before its node is marked as stale, in
+ * milliseconds.
+ */
 export const MACHINE_PROBE_MS = 2_000;
-/** The part of that time after which a watcher gossips its doubt, so that all nodes probe the machine for the rest; milliseconds. */
+/**
+ * How long a watcher probes a silent machine before it gossips a doubt, in milliseconds. All nodes then probe
+ * the machine for the rest of {@linkcode MACHINE_PROBE_MS}.
+ */
 export const DOUBT_AFTER_MS = 700;
-/** Maximum number of machines that a node probes at a time. Further ones wait. */
+/** Maximum number of machines that a node probes concurrently. Further probes wait. */
 export const MAX_MACHINE_PROBES = 256;
 /**
- * Number of doubts that a node may gossip without receiving a direct message. It keeps a deaf node from doubting all others.
- * The node keeps further doubts to itself.
+ * Maximum number of doubts (reports of missing heartbeats) that a node may gossip without receiving a direct
+ * message. Further doubts are not sent. This keeps a node that cannot receive packets from casting doubt on
+ * all others.
  */
 export const MAX_DOUBTS = 32;
-/** Minimum interval between the heartbeats with which a node refutes doubts, milliseconds. */
+/**
+ * Minimum interval between the heartbeats that a node sends to refute reports that it is silent, in
+ * milliseconds.
+ */
 export const REFUTE_MS = 1_000;
-/** Time for which a watcher leaves a node to the other watchers if only gossip gets through from it, milliseconds. */
+/**
+ * How long a watcher stops expecting heartbeats from a node whose messages arrive only through gossip, in
+ * milliseconds. The node's other watchers monitor it in the meantime.
+ */
 export const BROKEN_LINK_MS = 60_000;
-/** Interval between these attempts, milliseconds. Shorter than TCP's first retransmission, so that a few lost packets do not matter. */
+/**
+ * Interval between the connection attempts of a machine probe, in milliseconds. Shorter than TCP's first
+ * retransmission, so that a few lost packets do not matter.
+ */
 export const MACHINE_RETRY_MS = 300;
-/** Interval between the probes of a proxy whose agent is away, milliseconds: at least the first, and the second for each node that probes it. */
+/**
+ * Interval between the probes of a proxy whose agent is down, in milliseconds. The interval is
+ * `PROXY_PROBE_PER_NODE_MS` times the number of probing nodes, but at least `PROXY_PROBE_MS`.
+ */
 export const [PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS] = [1_000, 10];
-/** Timeout of such a probe between sites, milliseconds. Elsewhere it is {@linkcode MACHINE_PROBE_MS}. */
+/**
+ * Timeout for probing a proxy whose agent is down, if the cluster spans several sites, in milliseconds.
+ * Otherwise, the timeout is {@linkcode MACHINE_PROBE_MS}.
+ */
 export const WAN_PROXY_PROBE_MS = 10_000;
-/** Number of failed probes in a row after which such a proxy is given up. Each doubles the interval. */
+/**
+ * Number of consecutive failed probes after which a proxy whose agent is down is no longer probed. Each
+ * failure doubles the probe interval.
+ */
 export const PROXY_MISSES = 8;
-/** Maximum number of nodes that are asked for a heartbeat in one round of a roll call. Their replies fit into a socket's buffer. */
+/**
+ * Maximum number of nodes that are asked for a heartbeat in one round of a roll call. The limit ensures that
+ * the replies fit into a socket's buffer.
+ */
 export const ROLL_CALL_BATCH = 256;
-/** Number of nodes up to which a roll call also fetches the states of those that do not reply to packets. */
+/**
+ * Maximum number of nodes for which a roll call falls back to fetching the state of each node that does not
+ * reply to packets.
+ */
 export const MAX_ROLL_CALL_FETCHES = 16;
-/** Maximum number of nodes in the reply to a comparison of versions. The next comparison covers others. */
+/**
+ * Maximum number of nodes in the reply to a comparison of state versions. The next comparison includes other
+ * nodes.
+ */
 export const MAX_COMPARED_NODES = 64;
-/** Interval of state broadcasts for nodes that run the Go original, milliseconds. */
+/** Interval of state broadcasts for nodes that run the upstream Go implementation, in milliseconds. */
 export const FRAGMENTS_MS = 5_000;
 
-/** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
+/**
+ * Maximum total size of a Serf user event's name and payload, in bytes, as in the upstream Go implementation.
+ */
 export const MAX_EVENT_BYTES = 2_048;
 /**
- * Maximum size of an event that is hidden from nodes that run the Go original, in bytes. Such an event is sent as a Serf query, and
- * Serf limits a query to 1 KiB including its filter and sender.
+ * Maximum size of an event that is hidden from nodes that run the upstream Go implementation, in bytes. Such
+ * an event is sent as a Serf query, and Serf limits a query to 1 KiB including its filter and sender.
  */
 export const MAX_FILTERED_EVENT_BYTES = 800;
-/** Overhead of Serf's encoding per event, bytes. */
+/** Overhead of Serf's encoding per event, in bytes. */
 export const EVENT_OVERHEAD_BYTES = 64;
 /** Target size of an event with a batch of state changes, in bytes. An event of this size fits into one gossip packet. */
 export const DELTA_PACKET_BYTES = 1_150;
@@ -69,18 +120,29 @@ export const DELTA_PACKET_BYTES = 1_150;
  * state.
  */
 export const MAX_DELTAS = 8;
-/** Refill interval of the token bucket for events, milliseconds per token. Its capacity is {@linkcode MAX_DELTAS}. */
+/**
+ * Refill interval of the token bucket for gossip events, in milliseconds per token. The bucket's capacity is
+ * {@linkcode MAX_DELTAS}.
+ */
 export const DELTA_REFILL_MS = 100;
 
 /** Maximum number of workloads in a node's state. A state with more is refused. */
 export const MAX_STATE_WORKLOADS = 4_096;
-/** Maximum size of a workload in a node's published state, bytes. If a workload exceeds it, its spawn request is truncated. */
+/**
+ * Maximum size of a workload in a node's published state, in bytes. If a workload is larger, its spawn
+ * request is truncated.
+ */
 export const MAX_WORKLOAD_BYTES = 4_096;
-/** Maximum length of a workload's status reason, and of the error of its last backup, characters. */
+/**
+ * Maximum length of a workload's status reason, and of the error message of its last backup, in characters.
+ */
 export const MAX_REASON_LENGTH = 512;
-/** Maximum size of a node's state, bytes: its workloads, and 1 MiB for everything else. A larger one is refused. */
+/**
+ * Maximum size of a node's state, in bytes: the maximum for its workloads, plus 1 MiB for everything else. A
+ * larger state is rejected.
+ */
 export const MAX_STATE_BYTES = MAX_STATE_WORKLOADS * MAX_WORKLOAD_BYTES + 1_048_576;
-/** Maximum number of nodes whose state is stored. Further ones are ignored. */
+/** Maximum number of nodes whose state is stored. The states of further nodes are ignored. */
 export const MAX_STATES = 16_384;
 /** Maximum number of entries in each table of interned (deduplicated) strings, lists and port maps. A full table is cleared. */
 export const MAX_SHARED = 4_096;
@@ -92,34 +154,42 @@ export const HISTORY_VERSIONS = 1_024;
 /** Maximum number of cached responses to fetches of a node's current state. */
 export const MAX_CACHED_UPDATES = 16;
 /**
- * Minimum interval between state versions that change only beacon data, observations or proofs, in milliseconds. It limits the rate
- * of these frequent changes.
+ * Minimum interval between quiet changes, in milliseconds. A quiet change is a state version that updates
+ * only beacon data, observations or proofs, all of which change frequently.
  */
 export const QUIET_CHANGE_MS = 60_000;
-/** Mean time by which each node beyond the third extends that interval, so that the cluster's total rate is constant; milliseconds. */
+/**
+ * Average amount by which each node beyond the third extends {@linkcode QUIET_CHANGE_MS}, in milliseconds.
+ * This keeps the total rate of such changes in the cluster constant.
+ */
 export const QUIET_CHANGE_PER_NODE_MS = 60_000;
 /**
- * Maximum number of proofs in such a change if there are more than {@linkcode MANY_NODES}. It then fits into gossip, so that
- * they do not all connect to the node to fetch it. Further proofs follow later.
+ * Maximum number of proofs in one state change, in clusters with more than {@linkcode MANY_NODES} nodes. The
+ * change then fits into a gossip event, so that the other nodes need not all connect to fetch it. Further
+ * proofs are published later.
  */
 export const MAX_QUIET_PROOFS = 4;
 export const MANY_NODES = 50;
 
-/** Maximum number of stored tombstones; beyond it the oldest are evicted. */
+/** Maximum number of stored workload tombstones. If there are more, the oldest are evicted. */
 export const MAX_TOMBSTONES = 65_536;
-/** Maximum number of tombstones that a node publishes; beyond it the oldest are evicted. */
+/** Maximum number of workload tombstones that a node publishes. If there are more, the oldest are evicted. */
 export const MAX_STATED_TOMBSTONES = 4_096;
-/** Lifetime of a tombstone, milliseconds. Longer than the 24 hours after which failed nodes are removed from the membership. */
+/**
+ * Lifetime of a workload's tombstone, in milliseconds. Longer than the 24 hours after which failed nodes are
+ * removed from the membership.
+ */
 export const TOMBSTONE_MS = 25 * 3_600_000;
 /**
- * Maximum number of tombstones that outlive {@linkcode TOMBSTONE_MS}, because an unreachable node had their workload, and must end it
- * whenever it returns. Beyond it the oldest are evicted.
+ * Maximum number of tombstones that are kept beyond {@linkcode TOMBSTONE_MS}. A tombstone is kept longer if
+ * an unreachable node had the workload, because that node must stop the workload whenever it comes back. If
+ * there are more, the oldest are evicted.
  */
 export const MAX_MISSED_TOMBSTONES = MAX_TOMBSTONES / 4;
 
-/** Maximum number of states fetched concurrently. Further ones wait. */
+/** Maximum number of node states that are fetched concurrently. Further fetches wait. */
 export const MAX_FETCHES = 16;
-/** Timeout for fetching a node's state, milliseconds. */
+/** Timeout for fetching a node's state, in milliseconds. */
 export const FETCH_TIMEOUT_MS = 30_000;
 /**
  * Response timeout for a node with missing heartbeats, in milliseconds. If the node has not responded to a fetch of its state by
@@ -129,9 +199,9 @@ export const FETCH_TIMEOUT_MS = 30_000;
  * not refused, but time out.
  */
 export const SILENT_FETCH_MS = 4_000;
-/** Base delay of the exponential backoff after a failed fetch of a state, milliseconds. */
+/** Base delay of the exponential backoff after a failed fetch of a state, in milliseconds. */
 export const FETCH_RETRY_MS = 1_000;
-/** Maximum delay between fetch retries, without jitter, milliseconds. */
+/** Maximum delay between fetch retries, without jitter, in milliseconds. */
 export const FETCH_RETRY_MAX_MS = 60_000;
 /**
  * Delay before a node fetches a state version that it has missed, in milliseconds. The gossip event with this version may still be
@@ -152,17 +222,18 @@ export const FETCH_FAILURES_BEFORE_RELAY = 3;
  * not respond to fetches of its own state.
  */
 export const FETCH_ALL_MS = 60_000;
-/** Retry delay after a failed fetch of all states, milliseconds. */
+/** Retry delay after a failed fetch of all states, in milliseconds. */
 export const FETCH_ALL_RETRY_MS = 2_000;
 
 /**
- * Delay before a duplicate instance of a workload ends, in milliseconds. The highest-ranked instance must be running throughout this time.
- * Also the delay before a workload loses its name to an older workload with the same name.
+ * Delay before a duplicate instance of a workload is stopped, in milliseconds. The highest-ranked instance
+ * must be running throughout this time. Also the delay before a workload loses its name to an older workload
+ * with the same name.
  */
 export const DUPLICATE_HOLD_MS = 3_000;
 /**
- * Retry delay of the effects `end-duplicate`, `end-stopped` and `lose-name`, milliseconds. Each is repeated until the instance or name
- * is gone.
+ * Retry delay of the effects `end-duplicate`, `end-stopped` and `lose-name`, in milliseconds. Each effect is
+ * repeated until the instance or name is gone.
  */
 export const END_AGAIN_MS = 10_000;
 /**
@@ -177,7 +248,8 @@ export const TOMBSTONE_CONFLICT_MS = 5_000;
  */
 export const TAKEOVER_MS = 5_000;
 /**
- * Longest time by which the progress of higher-ranked nodes extends that delay, milliseconds. The next candidate then joins in.
+ * Maximum extension of {@linkcode TAKEOVER_MS} while higher-ranked nodes are making progress with
+ * rescheduling, in milliseconds. After that, the next-ranked node starts rescheduling too.
  */
 export const MAX_STANDBY_MS = 60_000;
 /** Number of highest-ranked nodes that may reschedule a workload. */
@@ -186,17 +258,20 @@ export const MAX_RESCHEDULERS = 3;
 export const MAX_WITNESSES = 6;
 /** Retry delay if too few witnesses confirm a failure, in milliseconds. */
 export const WITNESS_RETRY_MS = 1_000;
-/** Interval at which mirrors are asked whether an unreachable node still writes to them, milliseconds. */
+/** How often to ask mirrors whether an unreachable node is still writing to them, in milliseconds. */
 export const MIRROR_POLL_MS = 500;
-/** Time for which an agent must stay up before its earlier absences are forgotten, milliseconds. */
+/**
+ * How long an agent must stay up before its earlier outages no longer count toward a crash loop, in
+ * milliseconds.
+ */
 export const STEADY_AGENT_MS = 30_000;
-/** Number of starts of an agent that does not stay up from which it counts as crash-looping. */
+/** Number of short-lived starts after which an agent counts as crash-looping. */
 export const CRASH_LOOP_STARTS = 3;
-/** Polling interval while a rescheduling waits for a quorum or a dependency, milliseconds. */
+/** Polling interval while a rescheduling waits for a quorum or a dependency, in milliseconds. */
 export const QUORUM_LOOK_MS = 500;
 /**
- * Delay between regaining a majority of the members and rescheduling workloads, in milliseconds. It gives the remaining members
- * time to return.
+ * Delay between regaining a majority of the members and rescheduling workloads, in milliseconds. The delay
+ * gives the remaining members time to reconnect.
  */
 export const QUORUM_REGAINED_MS = MISSED_HEARTBEATS * HEARTBEAT_MS;
 /**
@@ -204,27 +279,32 @@ export const QUORUM_REGAINED_MS = MISSED_HEARTBEATS * HEARTBEAT_MS;
  * time to detect the failure as well.
  */
 export const DEATH_SETTLE_MS = 500;
-/** Longest time for which a replica that fails over waits for a dependency to start, milliseconds. */
+/** Maximum time that a replica waits during a failover for a dependency to start, in milliseconds. */
 export const DEPENDENCY_START_MS = 120_000;
-/** Longest time for which it waits for a running dependency to become healthy or complete, milliseconds. `start_period` is added. */
+/**
+ * Maximum time that a replica waits during a failover for a running dependency to become healthy or to
+ * complete, in milliseconds. The dependency's `start_period` is added to this time.
+ */
 export const DEPENDENCY_READY_MS = 300_000;
-/** Maximum number of concurrent reschedulings per node. Further ones wait. */
+/** Maximum number of workloads that a node reschedules concurrently. Further workloads wait. */
 export const MAX_RESCHEDULES = 4;
-/** Timeout of a rescheduling, milliseconds. */
+/** Timeout for rescheduling a workload, in milliseconds. */
 export const RESCHEDULE_TIMEOUT_MS = 15 * 60_000;
 /**
  * Grace period for a rescheduled workload to appear in a node's state, in milliseconds. If it does not appear, it is rescheduled
  * again.
  */
 export const RESCHEDULE_APPEAR_MS = 15_000;
-/** Base delay of the exponential backoff after a failed rescheduling, milliseconds. */
+/** Base delay of the exponential backoff after a failed rescheduling, in milliseconds. */
 export const RESCHEDULE_RETRY_MS = 2_000;
-/** Maximum delay between attempts to reschedule a workload, without jitter, milliseconds. */
+/** Maximum delay between attempts to reschedule a workload, without jitter, in milliseconds. */
 export const RESCHEDULE_RETRY_MAX_MS = 60_000;
 
 /**
- * Interval at which the stored requests are compared with the workloads and the members, in milliseconds. Also the time after an
- * agent's start in which no node counts as absent without a majority, because gossip has yet to report the members.
+ * How often the stored spawn requests are reconciled with the workloads and the members, in milliseconds.
+ *
+ * Also a grace period after the agent starts: without a majority, no node counts as absent during this time,
+ * because gossip has not reported the members yet.
  */
 export const REQUEST_SWEEP_MS = 5_000;
 
@@ -235,27 +315,37 @@ export const REQUEST_SWEEP_MS = 5_000;
 export const MAX_CLOCK_STEP_MS = 5_000;
 /** Maximum number of placement constraints per spawn request. A request beyond the limit gets `invalid_argument`. */
 export const MAX_CONSTRAINTS = 64;
-/** Maximum length of a placement constraint, characters. A request beyond the limit gets `invalid_argument`. */
-export const MAX_CONSTRAINT_LENGTH = 512;
 /**
- * Maximum length of a regular expression in a placement constraint, characters. A request beyond the limit gets
+ * Maximum length of a placement constraint, in characters. A request beyond the limit gets
  * `invalid_argument`.
  */
+export const MAX_CONSTRAINT_LENGTH = 512;
+/**
+ * Maximum length of a regular expression in a placement constraint, in characters. A request beyond the limit
+ * gets `invalid_argument`.
+ */
 export const MAX_EXPRESSION_LENGTH = 256;
-/** Number of nodes that a placement asks for offers at first. */
+/** Number of nodes that are asked for offers in the first round of a placement. */
 export const FIRST_ASKED = 5;
-/** Maximum number of nodes that are asked for offers in one round of a placement. The rounds grow to that while all nodes refuse. */
+/**
+ * Maximum number of nodes that are asked for offers in one round of a placement. Rounds grow up to this size
+ * as long as all asked nodes refuse.
+ */
 export const MAX_ASKED = 32;
 /** Maximum number of nodes listed in a placement error; the others are only counted. */
 export const MAX_REASONS = 64;
 
-/** Maximum number of locks per arbiter; beyond it the oldest is evicted. */
+/** Maximum number of locks per lock manager. If there are more, the oldest is evicted. */
 export const MAX_LOCKS = 4_096;
 /**
- * Retention time of a released lock on its arbiter, in milliseconds. Applies if a node's state was changed under the lock: the
- * next holder must fetch this state, because gossip may not have delivered the change yet.
+ * How long a lock manager remembers a released lock, in milliseconds. Applies if a node's state was changed
+ * under the lock. The next lock holder must fetch that state, because gossip may not have delivered the
+ * change yet.
  */
 export const RELEASED_LOCK_MS = 30_000;
 
-/** Time after which a service that is still switching counts as down, so that new clients no longer wait for it; milliseconds. */
+/**
+ * Time after which a temporarily unavailable service counts as down, so that new clients no longer wait for
+ * it, in milliseconds.
+ */
 export const MAX_SWITCH_MS = 120_000;

@@ -1,5 +1,6 @@
 /**
- * Node conditions: what a node whose agent runs has found that it cannot do. See docs/explanations/failover.md.
+ * Node conditions: faults of the disk, container runtime, proxy or network that a running agent has detected
+ * on its own node. See docs/explanations/failover.md.
  *
  * @module
  */
@@ -21,24 +22,33 @@ const CONDITIONS = {
   },
 } as const;
 
-/** The part of a node that fails its probe. */
+/** A component of a node whose health probe is failing. */
 export type Condition = keyof typeof CONDITIONS;
 
-/** What a node has found out about itself. */
+/** Results of the health probes that a node runs on itself. */
 export interface ProbeResults {
   failed: readonly Condition[];
-  /** The parts that fail, or whose probes are late. Such a node relieves no other one, because it may have the same trouble. */
+  /**
+   * The components whose probes are failing or overdue. While there are any, this node does not take over
+   * workloads that other nodes have evicted, because it may have the same problem.
+   */
   inDoubt: readonly Condition[];
 }
 
-/** A node as `ClusterCore.nodes` lists it. */
+/** The fields of a node (as listed by `ClusterCore.nodes`) from which its conditions are derived. */
 interface ConditionSource {
   header?: { tags?: Readonly<Record<string, string>> };
-  /** What the latest heartbeat of another node has said. Its state may be older. */
+  /**
+   * Whether the node's latest heartbeat reported a link that drops large packets. Takes precedence over the
+   * node's state, which may be older.
+   */
   hasBadLink?: boolean;
 }
 
-/** Returns the conditions that a node has last reported; none if it is well. A node with any gets no new work. */
+/**
+ * Returns the fault conditions that a node last reported; empty if the node is healthy. A node with any
+ * condition gets no new workloads.
+ */
 export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition[] {
   const stated = header?.tags?.[TAG.conditions]?.split(",") ?? [];
   const names = stated.filter((name) => name !== "network");
@@ -51,7 +61,7 @@ export function startsNothing(conditions: readonly Condition[]): boolean {
   return conditions.some((each) => each !== "network");
 }
 
-/** Reports whether a node with these conditions gets or stores no new records. */
+/** Returns whether a node with these conditions cannot receive or store new records. */
 export function missesRecords(conditions: readonly Condition[]): boolean {
   return conditions.includes("disk") || conditions.includes("network");
 }
@@ -61,12 +71,15 @@ export function conditionText(conditions: readonly Condition[]): string | undefi
   return conditions.map((each) => CONDITIONS[each].text).join(", and ") || undefined;
 }
 
-/** Returns what an operator does to end these conditions. */
+/** Returns advice for the operator on how to fix these conditions. */
 export function conditionRemedy(conditions: readonly Condition[]): string {
   return conditions.map((each) => CONDITIONS[each].remedy).join("; ");
 }
 
-/** Returns the cause and the remedy for an error message, beginning like {@linkcode conditionText}; undefined without conditions. */
+/**
+ * Returns the cause and the remedy of these conditions for an error message, in the form "it cannot write to
+ * its disk; repair or replace the disk". Returns undefined without conditions.
+ */
 export function conditionRefusal(conditions: readonly Condition[]): string | undefined {
   return conditions.length > 0 ? `${conditionText(conditions)}; ${conditionRemedy(conditions)}` : undefined;
 }

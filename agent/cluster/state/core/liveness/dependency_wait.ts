@@ -1,5 +1,6 @@
 /**
- * Decides whether a replica that starts again must wait for the services in its `depends_on` (rule 4i in docs/development/rules.md).
+ * Decides whether a replica that is being restarted must wait for the services in its `depends_on` (rule 4i
+ * in docs/development/rules.md).
  *
  * @module
  */
@@ -7,14 +8,14 @@ import type { WorkloadState } from "../../../../../proto/gen/cluster/services/ap
 import { isHealthy } from "../instances.ts";
 import { DEPENDENCY_READY_MS, DEPENDENCY_START_MS } from "../limits.ts";
 
-/** A service that another one of its application depends on. */
+/** A dependency on another service of the same application. */
 export interface ServiceDependency {
   service: string;
-  /** "started", "healthy" or "completed". */
+  /** The state that the service must reach: "started", "healthy" or "completed". */
   condition: string;
 }
 
-/** A replica that others may wait for. */
+/** A replica that dependent replicas may have to wait for. */
 export interface AwaitedReplica {
   service: string;
   /** Absent if a node is about to start the replica. */
@@ -45,8 +46,8 @@ export function dependencyWait(
 }
 
 /**
- * Reports whether a replica does not meet a condition yet, but is expected to. A replica that has failed or is unhealthy is not, because it
- * may never recover.
+ * Returns whether a replica does not meet a condition yet, but is expected to meet it soon. False for a
+ * failed or unhealthy replica, because it may never recover.
  */
 export function isAboutToMeet(
   condition: string,

@@ -17,63 +17,81 @@ import {
 import type { NodeView } from "../state_table.ts";
 import { isRefused } from "../tags.ts";
 
-/** Time by which a heartbeat may be late before its sender is asked for another one, milliseconds. */
+/** How late a heartbeat may be before its sender is asked for another one, in milliseconds. */
 const ASK_LATE_MS = 100;
-/** Interval at which the fetch from a silent node is looked at, milliseconds. */
+/** How often to check whether the state request to an unresponsive node has failed, in milliseconds. */
 const LOOK_MS = 1_000;
-/** Silence of an agent after which its watchers gossip a doubt even if its machine answers, milliseconds. */
+/**
+ * How long an agent may be silent before its watchers gossip a doubt about it even though its machine
+ * responds, in milliseconds.
+ */
 const DOUBT_AGENT_MS = (MISSED_HEARTBEATS - 1) * HEARTBEAT_MS;
 
 /**
- * After so many machines have fallen silent within {@linkcode AFTERMATH_MS}, all agents are busy, and a silent one on a machine that answers
- * gets that much time from the last of these deaths, in milliseconds. Giving it up would add to the work.
+ * Grace period after a mass failure. If `MANY_DEATHS` machines go silent within `AFTERMATH_MS` milliseconds,
+ * all agents are busy with failovers. A silent agent on a responsive machine then gets `AFTERMATH_MS` from
+ * the last of those failures before it is marked as stale, because failing it over would add to the load.
  */
 export const MANY_DEATHS = 3, AFTERMATH_MS = 45_000;
 
-/** The way by which a node has shown that it is alive. */
+/** The kind of message through which a node has shown that it is alive. */
 export type Channel = "direct" | "gossip" | "call";
 
 export interface FailureDetectorOptions {
   /** Asks nodes for a heartbeat. */
   ask(nodeIds: readonly string[]): void;
-  /** Fetches a node's state, and reports whether that has failed. */
+  /** Starts a fetch of a node's state if needed, and returns whether the fetch has failed. */
   isUnresponsive(nodeId: string): boolean;
   gossipDoubt(nodeId: string, silentMs: number): void;
-  /** Called when a node becomes stale or sends heartbeats again. `isSilent` says that its machine does not answer either. */
+  /**
+   * Called when a node becomes stale or sends heartbeats again. `isSilent` means that the node's machine does
+   * not respond either.
+   */
   lifeChanged(view: NodeView, machine?: { isSilent: boolean }): void;
 }
 
-/** A live node from which this one expects to hear. Times are monotonic milliseconds. */
+/**
+ * Monitoring state for a live node from which the local node expects heartbeats. Times are monotonic, in
+ * milliseconds.
+ */
 interface Watch {
   view: NodeView;
-  /** `watcher`: this node tells all others of its doubts. `once`: the watch ends when the node is heard. */
+  /**
+   * `watcher`: the local node is one of the node's regular watchers, and gossips a doubt if heartbeats are
+   * missing. `once`: monitoring stops as soon as the node is heard from.
+   */
   role: "watcher" | "once";
   /** Start of the node's silence. */
   sinceMs: number;
-  /** What happens next if the node stays silent, and when. */
+  /** The next action if the node stays silent. `stepMs` is the time at which it is due. */
   step: "ask" | "probe" | "confirm";
   stepMs: number;
-  /** Next look at the agent, which may be silent on a machine that answers. */
+  /** Time of the next check of the node's agent, which may be silent even though the machine responds. */
   lookMs: number;
-  /** The latest probe of its machine. */
+  /** The latest probe of the monitored node's machine. */
   probe?: MachineProbe;
-  /** Whether this node or another one has doubted it during this silence. */
+  /** Whether any node has reported the monitored node's missing heartbeats during the current silence. */
   isDoubted: boolean;
-  /** Number of doubts that this node has gossiped since the node's last direct message. */
+  /**
+   * Number of doubts that the local node has gossiped about the monitored node since that node's last direct
+   * message.
+   */
   doubts: number;
 }
 
 /**
- * Detects stale nodes. A node watches only its predecessors on the ring. If one is silent, it gossips a doubt, and then every node
- * watches that one. So no node becomes stale on another node's word. See docs/explanations/failover.md.
+ * Detects stale nodes, which are members that have stopped sending heartbeats. Each node watches only its
+ * predecessors on the ring. If a predecessor goes silent, the watcher gossips a doubt, and then every node
+ * checks the silent node itself. A node is therefore never marked as stale on another node's word alone. See
+ * docs/explanations/failover.md.
  */
 export class FailureDetector {
   readonly #context: CoreContext;
   readonly #options: FailureDetectorOptions;
   readonly #watches = new Map<string, Watch>();
-  /** Stale nodes, with the earliest time at which this node gossips another doubt about each. */
+  /** Stale nodes, each with the earliest time at which the local node may gossip another doubt about it. */
   readonly #stale = new Map<NodeView, number>();
-  /** Ends of the recent probes of machines. */
+  /** End times of the recent machine probes, used to limit how many run concurrently. */
   #probeEnds: number[] = [];
   /** When the last {@linkcode MANY_DEATHS} machines were found silent. */
   #deathsMs: number[] = [];
@@ -91,7 +109,10 @@ export class FailureDetector {
     return this.#watches.size;
   }
 
-  /** Returns the nodes that membership considers alive, but that this node does not hear. */
+  /**
+   * Returns the nodes that gossip membership considers alive, but whose heartbeats the local node does not
+   * receive.
+   */
   stale(): NodeView[] {
     return [...this.#stale.keys()];
   }
@@ -115,7 +136,8 @@ export class FailureDetector {
     view.heardMs = nowMs;
     if (channel === "gossip") view.gossipedMs = nowMs;
     if (channel === "direct") this.#doubtsLeft = Math.min(MAX_DOUBTS, this.#doubtsLeft + 1);
-    // Calls to such a node hang, so it is as good as unreachable, unless this node has the same trouble.
+    // Calls to a node with a bad link hang, so treat it as unreachable, unless the local node's link is bad
+    // too.
     const isUseless = view.hasBadLink && !this.#context.probes.failed.includes("network");
     if (isUseless && view.life === "stale") return;
     if (isUseless && isWatchable(view) && !this.#context.probes.inDoubt.includes("network")) {
@@ -130,25 +152,31 @@ export class FailureDetector {
     if (watch === undefined) return;
     if (watch.isDoubted) this.#mustChoose = true;
     if (channel === "direct") watch.doubts = 0;
-    // Otherwise, one broken link would make the whole cluster probe the node every few seconds.
+    // Detect a broken direct link: the node keeps refuting doubts through gossip. Otherwise, one broken link
+    // would make the whole cluster probe the node every few seconds.
     const isLinkBroken = channel === "gossip" && watch.doubts > 1;
     if (watch.role === "once") this.#watches.delete(view.id);
     else this.#expect(watch, isLinkBroken ? nowMs + BROKEN_LINK_MS : nowMs);
   }
 
-  /** Handles a watcher's doubt, including this node's own. */
+  /**
+   * Handles a doubt: a watcher's report that a node's heartbeats are missing. Also called for the local
+   * node's own doubts.
+   */
   doubted({ nodeId, silentMs }: { nodeId: string; silentMs: number }): void {
     const { nowMs, table } = this.#context;
     const view = table.get(nodeId);
     const sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
     if (view === undefined || !isWatchable(view)) return;
-    // The refutation can overtake the doubt.
+    // Ignore the doubt if the node gossiped recently, because its refutation can arrive before the doubt.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
-    // A doubt without a silence only asks for a refutation.
+    // A doubt with `silentMs` of 0 reports no silence. It only asks the node to prove through gossip that it
+    // is alive.
     if (silentMs > 0) view.reportedMs = Math.max(view.reportedMs ?? -Infinity, nowMs - silentMs);
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
-    // Gossip misses a few nodes at first, so each watcher that misses the heartbeat says so.
+    // Each watcher that has missed the heartbeat gossips its own doubt, because a single gossip message may
+    // not reach all nodes right away.
     if (watch.probe !== undefined) this.#report(watch);
     watch.sinceMs = Math.min(watch.sinceMs, Math.max(sinceMs, view.heardMs));
     watch.lookMs = Math.min(watch.lookMs, watch.sinceMs + DOUBT_AGENT_MS);
@@ -163,16 +191,20 @@ export class FailureDetector {
     }
   }
 
-  /** Handles the report of another node that it reaches a node that this one does not. */
+  /** Handles another node's report that it can reach a node that the local node cannot. */
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
     if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
-    // The link between the two may be broken. The refutation then arrives through other nodes.
+    // Only the direct link to the stale node may be broken. Gossip a doubt, so that the node's refutation
+    // arrives through other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
     this.#gossipDoubt(view.id, 0);
   }
 
-  /** Handles a probe that a node's machine has not answered. Ignores it if the node was heard from meanwhile. */
+  /**
+   * Handles a probe to which a node's machine did not respond. Ignores the result if the node was heard from
+   * in the meantime.
+   */
   machineIsSilent({ nodeId, withinMs, endMs }: MachineProbe): void {
     const watch = this.#watches.get(nodeId);
     if (watch?.probe?.endMs !== endMs || watch.probe.withinMs !== withinMs) return;
@@ -203,7 +235,10 @@ export class FailureDetector {
     return this.#nextMs;
   }
 
-  /** Chooses the nodes to watch. Doubted nodes do not count, so that the nodes that they have watched are not left without watchers. */
+  /**
+   * Chooses the nodes to watch. Suspected nodes do not count toward the number of watched nodes, so that the
+   * nodes they were watching are not left without watchers.
+   */
   #choose(): void {
     const { ring } = this.#context;
     this.#mustChoose = false;
@@ -225,7 +260,10 @@ export class FailureDetector {
     this.#plan();
   }
 
-  /** Begins to watch a node. It may have failed a while ago, so it is asked at once unless it was heard from recently. */
+  /**
+   * Starts watching a node. The node may have failed a while ago, so it is asked for a heartbeat immediately,
+   * unless it was heard from recently.
+   */
   #add(view: NodeView, role: Watch["role"]): Watch {
     const { nowMs } = this.#context;
     const watch: Watch = {
@@ -254,7 +292,7 @@ export class FailureDetector {
     watch.lookMs = sinceMs + DOUBT_AGENT_MS;
     watch.probe = undefined;
     watch.isDoubted = false;
-    // Saves a wake-up for each heartbeat that is on time.
+    // Recompute the next wake-up time, to avoid a needless wake-up for each heartbeat that arrives on time.
     if (wasNext && this.#watches.size <= MAX_WATCHED) this.#plan();
     else this.#nextMs = Math.min(this.#nextMs, watch.stepMs);
   }
@@ -271,7 +309,8 @@ export class FailureDetector {
     const { nowMs } = this.#context;
     const { id } = watch.view;
     if (watch.step === "ask") {
-      // While this node was stalled, it could not have heard the other one.
+      // If this step runs late, the local node was stalled and could not have received heartbeats. Do not
+      // count that time as silence.
       watch.lookMs += nowMs - watch.stepMs;
       watch.sinceMs += nowMs - watch.stepMs;
       asked.push(id);
@@ -290,7 +329,10 @@ export class FailureDetector {
     this.#context.emit({ kind: "probe-machine", ...watch.probe });
   }
 
-  /** Fetches the state of a node with missing heartbeats. It becomes stale if it does not respond to that either. */
+  /**
+   * Fetches the state of a node with missing heartbeats. Marks the node as stale if it does not respond to
+   * the fetch either.
+   */
   #look(watch: Watch): void {
     const { nowMs } = this.#context;
     this.#report(watch);
@@ -306,7 +348,10 @@ export class FailureDetector {
     return lastMs - firstMs <= AFTERMATH_MS ? lastMs + AFTERMATH_MS : -Infinity;
   }
 
-  /** Gossips a doubt, if this node is a watcher and nobody has done so during this silence. */
+  /**
+   * Gossips a doubt about a silent node, if the local node is one of its watchers and no node has done so
+   * during this silence.
+   */
   #report(watch: Watch): void {
     if (watch.role !== "watcher" || watch.isDoubted) return;
     watch.isDoubted = this.#mustChoose = true;
@@ -320,7 +365,7 @@ export class FailureDetector {
     this.#options.gossipDoubt(nodeId, Math.round(silentMs));
   }
 
-  /** Schedules the probe after which a doubted node is stale. */
+  /** Schedules the final probe of a suspected node. If that probe fails, the node is marked as stale. */
   #confirm(watch: Watch): void {
     watch.isDoubted = this.#mustChoose = true;
     watch.probe = undefined;
@@ -328,7 +373,7 @@ export class FailureDetector {
     watch.stepMs = this.#nextMs = this.#context.nowMs;
   }
 
-  /** `deadMs` is the time from which the node counts as failed. */
+  /** Marks a node as stale. `deadMs` is the time from which the node counts as failed. */
   #markStale(view: NodeView, deadMs: number, machine?: { isSilent: boolean }): void {
     const { nowMs, table } = this.#context;
     this.#watches.delete(view.id);
@@ -339,7 +384,10 @@ export class FailureDetector {
   }
 }
 
-/** The silence of a refused member says nothing about its workloads, so it is live for as long as it takes part in gossip. */
+/**
+ * Returns whether a node's heartbeats are monitored. A refused member is not monitored, because its silence
+ * says nothing about its workloads. It counts as live for as long as it takes part in gossip.
+ */
 function isWatchable({ kind, life, member }: NodeView): boolean {
   return kind === "hypercore" && life === "live" && !isRefused(member);
 }
