@@ -3,15 +3,18 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { mirrorRequestOf } from "../../storage/volumes/mirrored_volumes.ts";
 import type { FirstCopiesOptions } from "./first_copies.ts";
 
-/** What a new replica will ask of volumes that the node `nodeId` holds. */
+/**
+ * A conversion of volumes that a new replica will need. `nodeId` is the volumes' primary, which performs it.
+ */
 export interface EarlyConversion {
   nodeId: string;
   request: ConvertVolumesRequest;
 }
 
 /**
- * Converts volumes while the replicas that a deployment replaces still serve; see `MirroredVolumes.convertEarly`. One replica follows
- * the other, because they may be a stateful set.
+ * Converts volumes ahead of a deployment, while the old replicas still serve; see
+ * `MirroredVolumes.convertEarly`. The conversions run one at a time, because the replicas may form a stateful
+ * set.
  */
 export async function convertEarly(
   conversions: readonly EarlyConversion[],

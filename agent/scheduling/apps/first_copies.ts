@@ -21,9 +21,10 @@ export interface FirstCopiesOptions extends AwaitImagesOptions {
 }
 
 /**
- * Waits until each volume of an application that is to be mirrored has a mirror in sync, and until other nodes have the images
- * for a failover. Returns a sentence for each volume or image for which that is not possible now. Does not wait for a volume that has
- * lost a copy with its node: a deployment must be possible during an outage.
+ * Waits until each of an application's mirrored volumes has a mirror in sync, and until other nodes have the
+ * images needed for a failover. Returns a warning for each volume or image for which that is currently
+ * impossible. Does not wait for a volume with a copy on an unreachable node, because deploying must be
+ * possible during an outage.
  */
 export async function awaitFirstCopies(
   application: string,
@@ -31,7 +32,7 @@ export async function awaitFirstCopies(
 ): Promise<string[]> {
   const { store, core, appVolumes, volumeRecords, volumes, recordSync, network } = options;
   if (!store.hasCopies(application)) return [];
-  // The holders have just written the settings of their volumes.
+  // Fetch the records of the replicas' nodes, which have just written the settings of their volumes.
   const hosts = new Set(
     core.replicas(application).filter(({ isLive, isSelf }) => isLive && !isSelf).map(({ nodeId }) => nodeId),
   );

@@ -25,14 +25,17 @@ export interface ImageChoiceOptions {
   nowMs: () => number;
 }
 
-/** A change of an application whose images are chosen. */
+/** Input for choosing the image versions in a change of an application. */
 export interface ChoiceRequest {
   services: readonly Service[];
   /** The services before the change. */
   before: readonly Service[];
-  /** Returns the pull policy that applies to a service; undefined if its image stays as it is. */
+  /** Returns the effective pull policy of a service, or undefined if the service keeps its current image. */
   policyOf?: (service: Service) => string | undefined;
-  /** See `DeployRequest.keeps_builds`. */
+  /**
+   * Whether services keep the built images that they already run (`--no-build`). See
+   * `DeployRequest.keeps_builds`.
+   */
   keepsBuilds?: boolean;
   action: string;
   isDryRun?: boolean;
@@ -43,7 +46,10 @@ export interface ChoiceRequest {
 export interface ChosenImages {
   services: Service[];
   warnings: string[];
-  /** Stores what was pulled, once the change is made. Returns whether it has written a record. */
+  /**
+   * Stores the versions that were pulled. Call it after the change has been stored. Returns whether it wrote
+   * a record.
+   */
   commit(): Promise<boolean>;
 }
 
@@ -56,8 +62,9 @@ export class ImageChoice {
   }
 
   /**
-   * A registry that fails causes a warning, unless a service with host privileges would run without a digest. Throws `precondition` for
-   * a missing image whose policy is `never`.
+   * Chooses the image digest of each service. An unreachable registry causes only a warning, unless a service
+   * with host privileges would then run without a digest. Throws `precondition` for a missing image whose
+   * pull policy is `never`.
    */
   async choose(application: string, request: ChoiceRequest): Promise<ChosenImages> {
     const { versions, images, imageRecords } = this.#options;
@@ -70,7 +77,8 @@ export class ImageChoice {
     const { digests, failures } = await this.ask(due, signal);
     for (const service of request.services) {
       const { imageRef, imageDigest } = service.template!;
-      // A version that is taken over counts as pulled, so that it outlives the application too.
+      // Record a digest that was taken over from Docker as pulled, so that it is also remembered after the
+      // application's removal.
       if (policyOf?.(service) !== undefined && imageDigest !== "" && this.isRegistryTag(imageRef)) {
         digests.set(imageRef, imageDigest);
       }
@@ -86,7 +94,7 @@ export class ImageChoice {
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
         : template.imageDigest || this.#loadedDigest(service, request);
       const chosen = { ...template, imageDigest };
-      // A dry run can precede the build of the image.
+      // Do not pin the image in a dry run, because it may not have been built yet.
       if (request.isDryRun) return { ...service, template: chosen };
       const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch((error) => {
         if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;
@@ -111,25 +119,35 @@ export class ImageChoice {
     };
   }
 
-  /** Stores the versions that these services run, for a deployment after the application's removal. Needs its lock. */
+  /**
+   * Saves the image versions that these services run, for a redeployment after the application's removal. The
+   * caller must hold the application's lock.
+   */
   async keep(application: string, services: readonly Service[]): Promise<void> {
     const { versions } = this.#options;
     await versions.put(application, servingVersions(versions.list(application), services));
   }
 
-  /** Stores {@linkcode serviceImages} for the time after an application's removal. Needs its lock. */
+  /**
+   * Saves the services' images, so that {@linkcode serviceImages} still returns them after the application's
+   * removal. The caller must hold the application's lock.
+   */
   keepServiceImages(application: string, releases: readonly ServiceRelease[]): Promise<void> {
     return this.#options.versions.putLastRun(application, runImages(releases));
   }
 
-  /** Returns the images of an application's `releases`, or without any, those that it had until its removal. */
+  /**
+   * Returns the images of `releases`. If that list is empty, returns the images that the application had when
+   * it was removed.
+   */
   serviceImages(application: string, releases: readonly ServiceRelease[]): RunImage[] {
     return releases.length > 0 ? runImages(releases) : this.#options.versions.lastRun(application);
   }
 
   /**
-   * Returns `ListBuildsResponse.digests`. A `deployed` image counts too, because it can outlive its name. An administrator gets no new
-   * build of a lesser token, which would run with privileges that the token lacks.
+   * Returns the digests of an application's built images, for `ListBuildsResponse.digests`. Includes the
+   * images of the `deployed` services, which can outlive their names. An admin is not offered a new build by
+   * a less privileged token, because that build would run with privileges that the token lacks.
    */
   builds(
     application: string,
@@ -152,7 +170,10 @@ export class ImageChoice {
     );
   }
 
-  /** Asks the registries once about each tag of these services. Returns the digests and the reasons of failures, by tag. */
+  /**
+   * Resolves each distinct image tag of these services at its registry. Returns the digests and the failure
+   * reasons, both by tag.
+   */
   async ask(
     services: readonly Service[],
     signal?: AbortSignal,
@@ -173,14 +194,20 @@ export class ImageChoice {
     return { digests, failures };
   }
 
-  /** Reports whether a registry decides what a reference means. A stranger may own the name of a loaded image there. */
+  /**
+   * Returns whether an image reference is a tag that a registry should resolve. False for a loaded or built
+   * image, because a stranger may own the same name in the registry.
+   */
   isRegistryTag(imageRef: string): boolean {
     const reference = parseReference(imageRef);
     return reference.digest === undefined && ownerOfImage(reference) === undefined &&
       this.#options.imageRecords.get(imageRef) === undefined;
   }
 
-  /** Returns the digest that the registry had for a service's tag when it was last asked, if the service has another; else "". */
+  /**
+   * Returns the digest that the registry last reported for a service's image tag, or "" if the service
+   * already runs that digest.
+   */
   newerImage(application: string, { template, pullPolicy }: Service): string {
     const { imageRef, imageDigest } = template!;
     const latest = this.#options.versions.get(application, imageRef)?.latestDigest ?? imageDigest;
@@ -188,7 +215,7 @@ export class ImageChoice {
     return isOutdated && pullPolicy !== "never" && this.isRegistryTag(imageRef) ? latest : "";
   }
 
-  /** Returns the digest of an image that was loaded or built; empty if there is none yet. */
+  /** Returns the digest of a service's loaded or built image, or "" if there is none yet. */
   #loadedDigest({ name, template }: Service, { keepsBuilds, before, action }: ChoiceRequest): string {
     const { imageRef } = template!;
     const latest = this.#options.imageRecords.resolve(imageRef) ?? "";

@@ -11,7 +11,9 @@ import { type KnownVersion, pulledVersion } from "./core/image_versions.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
 
-/** Interval at which one node asks the registries about an application's tags, milliseconds. */
+/**
+ * How often one node checks the registries for new versions of an application's image tags, in milliseconds.
+ */
 export const IMAGE_CHECK_MS = 3_600_000;
 
 export interface ImageUpdatesOptions {
@@ -38,8 +40,8 @@ export class ImageUpdates {
   }
 
   /**
-   * Downloads the current version of a tag to the nodes on which the application runs it, or else to this one. The next deployment
-   * uses it. If that fails, throws and stores nothing.
+   * Pulls the current version of an image tag to the nodes on which the application runs it, or to this node
+   * if there are none. The next deployment uses that version. If the pull fails, throws and stores nothing.
    */
   async pull(
     { application, imageRef, deferred }: { application: string; imageRef: string; deferred?: boolean },
@@ -72,7 +74,10 @@ export class ImageUpdates {
     return { status: isCurrent ? "current" : "pulled", digest };
   }
 
-  /** Looks for moved tags of the applications for which this node ranks first. Logs failures. */
+  /**
+   * Checks whether image tags now point to newer versions, for the applications for which this node ranks
+   * first. Logs failures.
+   */
   async check(signal: AbortSignal): Promise<void> {
     const { nodeId, store, core, log } = this.#options;
     for (const application of [...store.names]) {

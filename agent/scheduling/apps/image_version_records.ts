@@ -7,7 +7,10 @@ import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "./core/limits.ts"
 
 export const VERSIONS_PREFIX = "app-images/";
 
-/** The versions of each application's image tags. They outlive it, so that `down` and `up` do not return to an older version. */
+/**
+ * Stores the versions of each application's image tags. The records outlive the application, so that `down`
+ * followed by `up` does not return to an older version.
+ */
 export class ImageVersionRecords {
   readonly #records: Pick<Records, "get" | "list" | "put" | "remove">;
 
@@ -24,19 +27,25 @@ export class ImageVersionRecords {
     return this.#read(application).lastRun;
   }
 
-  /** Replaces {@linkcode lastRun}, under the application's lock. */
+  /** Replaces the value of {@linkcode lastRun}. The caller must hold the application's lock. */
   async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
     if (lastRun.length === 0) return;
-    // A full quota must not prevent the removal that makes room. The way back to Docker asks if the versions are unknown.
+    // A full quota must not prevent the removal, which frees space. If the versions are unknown, a migration
+    // back to Docker asks the user.
     await this.#write(application, { lastRun }).catch(ignoreFullQuota);
   }
 
-  /** Returns what the latest restore or removal has noted about the images that last ran on the data. */
+  /**
+   * Returns the images that last ran on the application's data, as recorded by the latest restore or removal.
+   */
   dataImages(application: string): DataImages | undefined {
     return this.#read(application).data;
   }
 
-  /** Replaces {@linkcode dataImages}, under the application's lock. A full quota prevents neither a restore nor a removal. */
+  /**
+   * Replaces the value of {@linkcode dataImages}. Ignores a full quota, which must not prevent a restore or a
+   * removal. The caller must hold the application's lock.
+   */
   async putDataImages(application: string, data: DataImages | undefined): Promise<void> {
     await this.#write(application, { data }).catch(ignoreFullQuota);
   }
@@ -46,8 +55,11 @@ export class ImageVersionRecords {
   }
 
   /**
-   * Adds or replaces entries, under the application's lock; returns false for none. Evicts the oldest beyond the limits. If `used` has
-   * the tags of all services, it keeps only {@linkcode MAX_REVISIONS} others: a pipeline can deploy a new tag each time.
+   * Adds or replaces version entries, and drops the oldest beyond the limits. Returns false if `changed` is
+   * empty. The caller must hold the application's lock.
+   *
+   * If `used` lists the tags of all services, at most {@linkcode MAX_REVISIONS} other tags are kept, because
+   * a CI pipeline can deploy a new tag each time.
    */
   async put(
     application: string,
@@ -87,7 +99,9 @@ export class ImageVersionRecords {
     if (isNew) await this.#evict();
   }
 
-  /** Keeps the records of at most {@linkcode MAX_APPLICATIONS} removed applications. */
+  /**
+   * Deletes the oldest records of removed applications, so that at most {@linkcode MAX_APPLICATIONS} remain.
+   */
   async #evict(): Promise<void> {
     const removed = this.#records.list(VERSIONS_PREFIX).filter(({ key }) =>
       this.#records.get(`app/${key.slice(VERSIONS_PREFIX.length)}`) === undefined

@@ -1,4 +1,7 @@
-/** An application that replaces the containers of another engine. See the message `TakeOver`, and docs/explanations/compose.md. */
+/**
+ * Helpers for an application that replaces the containers of another engine, such as Docker. See the protobuf
+ * message `TakeOver`, and docs/explanations/compose.md.
+ */
 
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service, TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -10,7 +13,10 @@ import { replicaCount } from "./releases.ts";
 import type { Successor } from "./rolling_room.ts";
 import { planRoom } from "./room_plan.ts";
 
-/** Returns why an application cannot take over these host names and images; undefined if it can. */
+/**
+ * Returns why the host names and image digests of a migration from Docker do not fit the application, or
+ * undefined if they are valid.
+ */
 export function takeOverProblem(
   { name: application, services }: Pick<Application, "name" | "services">,
   { hostnames, imageDigests }: Pick<TakeOver, "hostnames" | "imageDigests">,
@@ -39,7 +45,7 @@ export function takeOverProblem(
   }
 }
 
-/** Returns a service with the version of its image that it takes over, if there is one. */
+/** Returns the service pinned to the image digest that it ran in Docker, if `takeOver` specifies one. */
 export function withTakenImage(
   service: Service,
   takeOver: Pick<TakeOver, "imageDigests"> | undefined,
@@ -51,7 +57,10 @@ export function withTakenImage(
     : { ...service, template: { ...service.template!, imageDigest } };
 }
 
-/** Returns a request without these host ports. A range goes as a whole. */
+/**
+ * Returns a spawn request without the given host ports. A port range is removed entirely if it contains any
+ * of them.
+ */
 export function withoutPorts(request: VmSpawnRequest, ports: readonly number[]): VmSpawnRequest {
   const stays = (first: number, count = 1) => !ports.some((port) => port >= first && port < first + count);
   return {
@@ -67,8 +76,9 @@ export function withoutPorts(request: VmSpawnRequest, ports: readonly number[]):
 }
 
 /**
- * Returns node names by volume name and by slot id; undefined if the replicas do not fit at once. Prefers `nodeId`, which gets the
- * data and the images first.
+ * Chooses the nodes for a migration from Docker. Returns node names by volume name and by slot id, or
+ * undefined if the replicas do not all fit at once. Prefers `nodeId`, which receives the data and the images
+ * first.
  */
 export function takeOverNodes(
   replicas: readonly Successor[],

@@ -32,7 +32,9 @@ const INITIAL_MS = 60_000;
 /** Time from the failure of a node until its replicas are rescheduled, in milliseconds. */
 const RESCHEDULE_MS = 2_000;
 
-/** Services by name. The tag of the image determines the behavior of its replicas: see {@linkcode AppBench}. */
+/**
+ * Test services by name. The image tag determines how a service's replicas behave; see {@linkcode AppBench}.
+ */
 export type Services = Record<string, { image: string; volume?: string } & Record<string, unknown>>;
 
 /** Converts services from the short form used in tests to protobuf messages. */
@@ -63,18 +65,21 @@ export class AppBench implements AppsView {
   nowMs = 1_000_000;
   /** Node that controls the application. */
   controller = "n1";
-  /** Node with the volumes, which the placement must choose; by default it chooses the first live one. */
+  /**
+   * The node that has the volumes, on which replicas must be placed. If undefined, they are placed on the
+   * first live node.
+   */
   dataOn: string | undefined;
   /** Whether the volumes are mirrored. */
   hasMirrors = false;
-  /** Number of replicas for which the cluster has room. */
+  /** Number of replicas that the simulated cluster has capacity for. */
   room = Infinity;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
   readonly stopped = new Set<string>();
   readonly down = new Set<string>();
-  /** Those of the nodes that are down whose agent was stopped. */
+  /** The nodes in `down` whose agent was stopped on purpose. */
   readonly left = new Set<string>();
   readonly cordoned = new Set<string>();
   /** Steps that were performed, such as `start web.1 v2`. */
@@ -90,7 +95,7 @@ export class AppBench implements AppsView {
   #ids = 0;
   #counter = 0;
 
-  /** Stores a new desired revision, as `AppChanges` does. Returns its key. */
+  /** Stores a new desired revision, as `AppChanges` does. Returns the revision's key. */
   deploy(services: Services, { isRenewed }: { isRenewed?: (service: string) => boolean } = {}): string {
     const hasFailed = this.latest?.value.phase === "failed";
     const current = this.revisions.get(this.app?.revision ?? "");
@@ -113,7 +118,7 @@ export class AppBench implements AppsView {
     return key;
   }
 
-  /** Advances the time, and performs all steps. */
+  /** Advances the virtual time, and performs all steps that become due. */
   advance(ms: number): void {
     for (const endMs = this.nowMs + ms; this.nowMs < endMs; this.nowMs += STEP_MS) {
       for (const due of this.#due.filter(({ atMs }) => atMs <= this.nowMs)) {
@@ -167,7 +172,7 @@ export class AppBench implements AppsView {
     return this.latest?.value.revision === this.app?.revision ? this.latest?.value.phase : "rolling";
   }
 
-  // ---- AppsView.
+  // ---- Implementation of `AppsView`.
 
   names = () => this.app === undefined ? [] : [APP];
   record = () => this.app;

@@ -5,30 +5,33 @@ import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
 import { hasReason } from "../../../spec/state_reasons.ts";
 import { endOf } from "./readiness.ts";
 
-/** Statuses of a service that does not run as it should, the worst first. */
+/** The statuses of a service that has a problem, worst first. */
 export const TROUBLES = ["down", "degraded", "unhealthy"] as const;
 
-/** What is wrong with a service now. `text` is a sentence that names it. */
+/** A current problem of a service. `text` is a sentence that includes the service's name. */
 export interface Trouble {
   status: typeof TROUBLES[number];
   text: string;
-  /** Set if no replica works as it should: each is missing, or fails a health check that is not optional. */
+  /** Set if no replica of the service works: each is missing, or fails a required health check. */
   isTotal?: boolean;
 }
 
 /** The replicas of an application as the cluster knows them. */
 export interface Observed {
-  /** By workload id. */
+  /** The containers of the replicas, by workload id. */
   instances: ReadonlyMap<string, ListedInstance>;
-  /** A completed job needs no container, which a later rollout or the loss of its node can remove. */
+  /**
+   * Ids of the replicas that have completed. They need no container, which a later rollout or the loss of a
+   * node may have removed.
+   */
   completedIds: readonly string[];
-  /** Replicas that were stopped when they were last seen. */
+  /** Ids of the replicas that an operator had stopped when they were last seen. */
   suspendedIds?: readonly string[];
   /** New replicas that receive requests during a rolling update or its rollback. */
   addedIds?: readonly string[];
 }
 
-/** Returns the troubles of these services, at most one of each. */
+/** Returns the current problems of these services, at most one per service. */
 export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
   return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
     const { name } = service!;
@@ -49,7 +52,8 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
       const instance = observed.instances.get(absent[0]);
       const node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
-      // A mirrored workload runs on without its agent.
+      // The replica may still be serving, because a workload with mirrored volumes keeps running without its
+      // node's agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
       const verb = mayServe ? "may be" : "is";
@@ -70,7 +74,10 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
   });
 }
 
-/** Returns the trouble of a service without a healthy replica, if one of these instances gets its requests all the same. */
+/**
+ * For a service without a healthy replica, returns an "unhealthy" problem if one of these instances still
+ * receives requests.
+ */
 export function unhealthyTrouble(service: string, instances: readonly ListedInstance[]): Trouble | undefined {
   const instance = instances.find(isOnlyUnhealthy);
   return instance &&
@@ -81,13 +88,16 @@ export function unhealthyTrouble(service: string, instances: readonly ListedInst
     };
 }
 
-/** Reports whether an instance runs, and nothing but its health check is known to fail. */
+/** Returns whether an instance is running and its only known problem is a failing health check. */
 export function isOnlyUnhealthy({ isLive, impairment, workload }: ListedInstance): boolean {
   return isLive && impairment === undefined && workload.status === "running" &&
     workload.health === "unhealthy";
 }
 
-/** Returns the replicas of a service that are not available or fail to wake, less one for each new replica that serves in their place. */
+/**
+ * Returns the ids of a service's replicas that are unavailable or fail to wake up. One id is left out for
+ * each new replica that already serves in place of an old one.
+ */
 export function unavailableIds(
   { service, replicaIds }: Pick<ServiceRelease, "service" | "replicaIds">,
   observed: Observed,
@@ -108,7 +118,10 @@ export function isAvailable(id: string, { instances, completedIds }: Observed): 
     (instance !== undefined && isKnownToServe(instance));
 }
 
-/** Reports whether an instance serves, or sleeps until a request comes, by what its node says now. */
+/**
+ * Returns whether an instance's node is live and reports that the instance is serving, or is asleep until a
+ * request arrives.
+ */
 export function isKnownToServe({ isLive, impairment, workload }: ListedInstance): boolean {
   return isLive && impairment === undefined && (isHealthy(workload) || servesUnchecked(workload));
 }
@@ -130,7 +143,7 @@ export function isSuspended(
   return instance === undefined ? suspendedIds.includes(id) : instance.workload.status === "stopped";
 }
 
-/** Returns what an application's instances and its latest rollout say about its replicas. */
+/** Combines an application's instances and its latest rollout into the observed state of its replicas. */
 export function observe(instances: readonly ListedInstance[], rollout: AppRollout | undefined): Observed {
   const { completedIds = [], suspendedIds } = rollout ?? {};
   return {
@@ -148,7 +161,7 @@ export function absenceOf(instance: ListedInstance | undefined): string {
   if (instance.impairment !== undefined) return instance.impairment.reason;
   const { status, health, healthReason, reason } = instance.workload;
   if (failsToWake(instance.workload)) return reason;
-  // What keeps it from starting matters more than how its last run has ended.
+  // Report what prevents the restart, because that matters more than how the last run exited.
   if (status === "backing-off" && reason !== "" && !hasReason(instance.workload, "exited")) return reason;
   if (status === "failed" || status === "backing-off") return endOf(instance.workload);
   if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;

@@ -7,16 +7,17 @@ import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 
 /** How a rolling update replaces the replicas of a service. */
 export interface Pace {
-  /** Number of lanes that are replaced at the same time. */
+  /** Number of lanes (an old replica and its successor) that are replaced at the same time. */
   parallelism: number;
-  /** Pause between the end of one lane's turn and the next turn, milliseconds. */
+  /** Pause after replacing one replica before starting to replace the next, in milliseconds. */
   delayMs: number;
   stopFirst: boolean;
 }
 
 /**
- * Returns the number of lanes of a service's update. A lane is an old replica with its successor; if the update also scales, the
- * further replicas are dealt out to the lanes. Returns 0 if the service cannot be rolled, as when two versions cannot run together.
+ * Returns the number of lanes in a service's rolling update. A lane is an old replica and its successor. If
+ * the update also scales the service, the extra replicas are distributed over the lanes. Returns 0 if the
+ * service cannot have a rolling update, for example because two versions cannot run together.
  */
 export function laneCount(name: string, revisions: readonly (AppRevision | undefined)[]): number {
   return Math.min(...revisions.map((revision) => {
@@ -25,14 +26,14 @@ export function laneCount(name: string, revisions: readonly (AppRevision | undef
   }));
 }
 
-/** Returns the lane of a replica, from 0. */
+/** Returns the zero-based index of the rolling-update lane to which a replica slot belongs. */
 export function laneOf(slot: number, lanes: number): number {
   return (slot - 1) % lanes;
 }
 
 /**
- * Returns the pace of a service's update; undefined if all its replicas are replaced together. `forcedOrder` is its entry in
- * `AppRevision.forced_orders`.
+ * Returns the parallelism, delay and order of a service's rolling update, or undefined if all replicas are
+ * replaced at once. `forcedOrder` is the service's entry in `AppRevision.forced_orders`.
  */
 export function paceOf(
   { updateParallelism, updateDelayMs: delayMs, stopFirst }: Service,
@@ -43,7 +44,10 @@ export function paceOf(
   return { parallelism, delayMs, stopFirst: stopFirst || forcedOrder === "stop-first" };
 }
 
-/** Returns a sentence for each service that a revision updates otherwise than its settings say. */
+/**
+ * Returns a note for each service that a revision updates differently from what the service's update settings
+ * specify.
+ */
 export function paceNotes(
   { services, forcedOrders }: AppRevision,
   changes: readonly ServiceChange[],
@@ -64,7 +68,10 @@ export function paceNotes(
   return [...forced, ...unrolled];
 }
 
-/** Reports whether old and new replicas of a service can run together on any node. Global services take turns by node instead. */
+/**
+ * Returns whether a service can have a rolling update, which requires that old and new replicas can run
+ * together on any node. Global services are instead updated one node at a time.
+ */
 function canRoll(service: Service): boolean {
   const template = service.template!;
   return !service.isGlobal && requestedVolumes(template).length + writtenFolders(template).length === 0 &&

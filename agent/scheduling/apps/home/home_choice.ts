@@ -1,4 +1,4 @@
-/** Decides which node is the home of an application. See docs/explanations/failover.md. */
+/** Decides which node is the home node of an application. See docs/explanations/failover.md. */
 
 import { create } from "@bufbuild/protobuf";
 import type {
@@ -11,25 +11,25 @@ import { type HomeNode, HomeNodeSchema } from "../../../../proto/gen/hypercore/v
 import { replicaCount } from "../core/releases.ts";
 import { stayingServices } from "./staying_services.ts";
 
-/** A change of an application on the node `nodeId`, whose name is `node`. */
+/** A change of an application that is made on the node with the id `nodeId` and the name `node`. */
 export interface HomeChange extends Pick<HomeNode, "node" | "nodeId"> {
-  /** Absent unless the change is a deployment. */
+  /** The application as the client sent it. Set only if the change is a deployment. */
   deployed?: Pick<Application, "home">;
   takeOver?: Pick<TakeOver, "isLocal">;
   /** Whether the application does not exist yet. */
   isNew: boolean;
-  /** Whether root now changes over to `--no-in-place`. */
+  /** Whether root is switching the application to `--no-in-place` with this change. */
   leavesPlace: boolean;
-  /** Its record and its services after the change. */
+  /** The application's directory record after the change. */
   folders: Pick<AppFolders, "home" | "volumes" | "rootMounts">;
   services: readonly Service[];
-  /** Reports whether another node has a replica or a volume of a service. */
+  /** Returns whether another node has a replica or a volume of a service. */
   isElsewhere(service: Service): boolean;
-  /** Milliseconds since the epoch. */
+  /** The current time, in milliseconds since the epoch. */
   nowMs: number;
 }
 
-/** Returns the home of an application after a change; undefined if it has none. */
+/** Returns the home node of an application after a change, or undefined if it has none. */
 export function homeAfter(before: HomeNode | undefined, change: HomeChange): HomeNode | undefined {
   const kept = change.leavesPlace ? undefined : before;
   const chosen = settlesHere(kept, change) ? homeAt(kept, change) : kept;
@@ -40,7 +40,7 @@ export function homeAfter(before: HomeNode | undefined, change: HomeChange): Hom
   return { ...home, replicas: Object.fromEntries(counts) };
 }
 
-/** Returns a home on this node in place of `before`. */
+/** Returns the home node record `before`, updated to name this node. */
 export function homeAt(
   before: HomeNode | undefined,
   { node, nodeId, nowMs }: Pick<HomeChange, "node" | "nodeId" | "nowMs">,
@@ -49,7 +49,10 @@ export function homeAt(
   return { ...before ?? create(HomeNodeSchema), node, nodeId, askedAtMs };
 }
 
-/** Running `up` on another node does not take the services or their data there, unless they get its paths. */
+/**
+ * Returns whether a change makes this node the home node. Running `up` on a different node does not move the
+ * services or their data to it, unless the services mount that node's paths.
+ */
 function settlesHere(before: HomeNode | undefined, change: HomeChange): boolean {
   const { node, deployed, takeOver, isNew, folders, services } = change;
   if (takeOver?.isLocal) return true;

@@ -28,16 +28,19 @@ export interface ProjectGuardOptions {
   store: Pick<AppStore, "allFolders" | "record">;
 }
 
-/** A change of an application. */
+/** The context in which a change of an application is checked. */
 interface Asking {
-  /** Its record, as it counts now. */
+  /** The application's current directory record. */
   folders: AppFolders;
-  /** Absent if the cluster acts by itself. */
+  /** The client that requests the change. Absent if the cluster makes the change on its own. */
   client?: Principal;
   action: string;
 }
 
-/** Ties an application to the folder from which root has deployed it, and records what root mounts. Callers hold its lock. */
+/**
+ * Ties an application to the project directory from which root deployed it, and records what root's services
+ * mount. Callers must hold the application's lock.
+ */
 export class ProjectGuard {
   readonly #options: ProjectGuardOptions;
 
@@ -46,8 +49,8 @@ export class ProjectGuard {
   }
 
   /**
-   * Throws `precondition` unless root's deployment or job comes from the application's home, or root may leave that. Throws `denied` if
-   * a token sets a field that only root may set.
+   * Throws `precondition` if root's deployment or job does not come from the application's project directory,
+   * unless root may switch directories. Throws `denied` if a token sets a field that only root may set.
    */
   requireHome(
     { name, services, home, sources, trustsTokens, folders: given }: Application,
@@ -68,7 +71,8 @@ export class ProjectGuard {
     if (home !== undefined || trustsTokens !== undefined || given?.volumes.length) {
       requireRoot(client, action);
     }
-    // The name of a new home's folder would start another application, without the data.
+    // Reject a directory that was checked out for another application. Deploying under the directory's
+    // default name would start a second application without the data.
     for (const [owner, other] of folders.home === undefined ? store.allFolders() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
       if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
@@ -81,7 +85,10 @@ export class ProjectGuard {
     }
   }
 
-  /** Returns the record after a deployment. `services` are all that the application then has, with their final mounts. */
+  /**
+   * Returns the directory record after a deployment. `services` lists all services that the application then
+   * has, with their final mounts.
+   */
   afterDeploy(
     { home: from, trustsTokens, wantsCopies }: Application,
     { folders, client, action, services, isChosen }: Asking & {
@@ -92,7 +99,8 @@ export class ProjectGuard {
     if (!isRoot(client)) return { ...folders, wantsCopies };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
-    // The command may not have read the files of the services that it leaves alone.
+    // If only some services are deployed, keep the earlier read paths, because the command may not have read
+    // the files of the other services.
     const earlier = services.every(({ name }) => isChosen(name)) ? [] : folders.home?.readPaths ?? [];
     const readPaths = [...new Set([...earlier, ...from?.readPaths ?? []])].sort();
     const next = {
@@ -107,7 +115,9 @@ export class ProjectGuard {
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // Until now, a token could leave a service there that waits for the folder. One without replicas also outlasts root's job or failed rollout.
+    // Check the mounts of services that root has not deployed. Before root mounted any host path, a token
+    // could have added a service that mounts the project directory. Such a service without replicas also
+    // survives root's job or failed rollout.
     const isUnknown = ({ name, isDisabled }: Service) =>
       !folders.hadRealPaths || (isDisabled && folders.rootMounts.every(({ service }) => service !== name));
     const unchecked = services.filter((each) => !isChosen(each.name) && isUnknown(each));
@@ -119,7 +129,10 @@ export class ProjectGuard {
     return result;
   }
 
-  /** Returns the record after a job with these final mounts. Root may have allowed the application further paths for it. */
+  /**
+   * Checks the final mounts of a job, and returns the updated directory record. Root may have allowed the
+   * application additional paths for this job.
+   */
   afterJob(
     { home }: Application,
     { folders, client, action, services }: Asking & { services: readonly Service[] },
@@ -131,7 +144,10 @@ export class ProjectGuard {
     return { ...folders, hadRealPaths: folders.hadRealPaths || hasRealPaths };
   }
 
-  /** Returns the record after a rollback. Throws if that would leave the data at the home behind. */
+  /**
+   * Returns the directory record after a rollback. Throws `precondition` if a service would no longer mount
+   * its data in the project directory on the home node.
+   */
   afterRollback(services: readonly Service[], { folders, client, action }: Asking): AppFolders {
     for (const { service, mount } of projectMounts(folders)) {
       const template = services.find(({ name }) => name === service)?.template;
@@ -155,7 +171,10 @@ export class ProjectGuard {
   }
 }
 
-/** Returns `AppFolders.root_mounts`. What `checkout` has noted for a service stays until that is deployed. */
+/**
+ * Returns the new value of `AppFolders.root_mounts`. The mounts that `checkout` recorded for a service are
+ * kept until that service is deployed.
+ */
 function nodeMounts(
   services: readonly Service[],
   { folders, isChosen }: { folders: AppFolders; isChosen: (service: string) => boolean },

@@ -25,8 +25,10 @@ export interface SourceChangesOptions {
 }
 
 /**
- * Implements `AppService.ChangeSources`. A new revision would replace the containers, which `restart` promises to keep. So the stored
- * revisions are changed instead, all of them: as in Docker, a rollback does not bring back the former target of a link.
+ * Implements `AppService.ChangeSources`, which updates the sources of mounts, for example after a symlink has
+ * changed. A new revision would replace the containers, which `restart` promises to keep. So all stored
+ * revisions are edited in place. As in Docker, a rollback therefore does not bring back a symlink's former
+ * target.
  */
 export async function changeSources(
   request: ChangeSourcesRequest,
@@ -60,14 +62,18 @@ export async function changeSources(
       mount: withSource(each.mount!, changesOf(each.service)),
     }));
     await store.putFolders(name, { ...folders, rootMounts });
-    // Last, because the client finds out from the replicas what an interrupted call has left to do.
+    // Update the replicas last, because the client inspects them to find out what an interrupted call has
+    // left undone.
     for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });
   } finally {
     await lock.release(nodeId);
   }
 }
 
-/** Returns the desired revision. Throws during a rollout, whose controller writes that too, and if a replica is on another node. */
+/**
+ * Returns the desired revision for editing. Throws during a rollout, whose controller also writes the
+ * revision, and if an affected replica is on another node.
+ */
 function changeableRevision(
   { application: name, changes }: ChangeSourcesRequest,
   { store, core, action }: SourceChangesOptions & { action: string },
@@ -90,7 +96,7 @@ function changeableRevision(
   return { key: record.revision, value };
 }
 
-/** Names the contents as a deployment would, so that the next one finds nothing to change. */
+/** Renames the file contents in the same way as a deployment, so that the next deployment sees no change. */
 function withKeyedCopies({ application, changes, contents }: ChangeSourcesRequest, key: Uint8Array) {
   const keyed = withKeyedNames({ services: [], contents }, { application, key }).contents;
   const recordOf = ({ digest }: { digest: string }) => `content/${application}/${digest}`;
@@ -104,7 +110,7 @@ function withKeyedCopies({ application, changes, contents }: ChangeSourcesReques
   };
 }
 
-/** Returns the same object if the revision has none of the mounts. */
+/** Returns the revision with the changed mount sources. Returns the same object if no mount is affected. */
 function withChangedServices(
   revision: AppRevision,
   changesOf: (service: string) => SourceChange[],

@@ -1,4 +1,7 @@
-/** Decides which services run at the home of their application, and which cannot leave it. See docs/explanations/failover.md. */
+/**
+ * Decides which services run on their application's home node, and which cannot leave it. See
+ * docs/explanations/failover.md.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import { HomeTieSchema, type VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -15,8 +18,10 @@ import { areNumbered, statefulSets } from "../../../storage/volumes/stateful_set
 type Home = Pick<HomeNode, "node" | "isMovedIn">;
 
 /**
- * Returns the services that start at the home and return to it. Of a project that has moved in, these are all that its Compose file does
- * not spread. Of others, only those that have something there, so that the node on which root works does not get the whole cluster's load.
+ * Returns the services that start on the home node and fail back to it. In a project that was migrated from
+ * Docker, these are all services that the Compose file does not spread. In other projects, they are only the
+ * services that need something on that node, so that the node on which root works does not get the whole
+ * cluster's load.
  */
 export function stayingServices(services: readonly Service[], { isMovedIn }: Home): Service[] {
   const releases = services.map((service) => create(ServiceReleaseSchema, { service, replicaIds: [""] }));
@@ -35,7 +40,7 @@ export function stayingServices(services: readonly Service[], { isMovedIn }: Hom
   return inseparable(services).filter((group) => !group.some(choosesNodes) && group.some(stays)).flat();
 }
 
-/** Returns the services, each with the `VmSpawnRequest.home_tie` that applies to it. */
+/** Returns the services with `VmSpawnRequest.home_tie` set for those that cannot leave the home node. */
 export function withHomeTies(services: readonly Service[], home: Home | undefined): Service[] {
   const groups = home === undefined ? [] : inseparable(stayingServices(services, home));
   return services.map((service) => {
@@ -49,8 +54,12 @@ export function withHomeTies(services: readonly Service[], home: Home | undefine
 }
 
 /**
- * Names what a workload would find on every node, but with another meaning. Devices, sockets and other paths are not among that: a node
- * takes the workload only if root has allowed that very path there. Nor are ports on one address, which its node forwards.
+ * Names a host resource that the workload uses and that exists on every node, but differs between nodes, such
+ * as the host network.
+ *
+ * Devices, sockets and other paths do not count, because a node accepts the workload only if root has allowed
+ * that exact path there. Ports bound to one address do not count either, because that address's node forwards
+ * them.
  */
 function useOfMachine(request: VmSpawnRequest): string | undefined {
   if (request.networkMode === "host") return "the host network";

@@ -1,4 +1,7 @@
-/** Limits what a token can make of an application. `AppStore.putRecord` applies these checks to every write. See docs/trust.md. */
+/**
+ * Limits how a client with a token can change an application. `AppStore.putRecord` applies these checks to
+ * every write. See docs/trust.md.
+ */
 
 import type { AppRecord, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { MountSources } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
@@ -11,11 +14,14 @@ import { checkMounts, type StoredMounts } from "./token_mounts.ts";
 
 /** Who changes an application, and how. */
 export interface Author {
-  /** Undefined if the cluster acts by itself. */
+  /** The client that requests the change. Undefined if the cluster makes the change on its own. */
   client: Principal | undefined;
-  /** For the error message, such as `deploy "shop"`. */
+  /** The attempted action for error messages, such as `deploy "shop"`. */
   action: string;
-  /** Whether the client has sent the definitions of the services, instead of changing those of a stored revision. */
+  /**
+   * Whether the client sent its own service definitions, as opposed to modifying the services of a stored
+   * revision.
+   */
   definesServices: boolean;
 }
 
@@ -27,7 +33,10 @@ interface Store extends StoredMounts {
   desiredReleases(name: string): ServiceRelease[];
 }
 
-/** Throws `precondition` if a token would create an application that has a home directory, or define its services. */
+/**
+ * Throws `precondition` if a client with a token would create, or define the services of, an application that
+ * is tied to a project directory on its home node.
+ */
 export function checkAuthor(
   name: string,
   { store, client, action, definesServices }: Author & { store: Pick<Store, "folders" | "record"> },
@@ -40,7 +49,10 @@ export function checkAuthor(
   throw refusal(action, "precondition", tokenProblem(home, { isDeployed }));
 }
 
-/** Throws `denied` if a token defines, changes or starts a service that mounts more than in root's latest deployment. */
+/**
+ * Throws `denied` if a client with a token defines, changes or starts a service that mounts more than it did
+ * in root's latest deployment.
+ */
 export function checkReleases(
   name: string,
   { store, releases, client, action, definesServices }: Author & {
@@ -49,7 +61,8 @@ export function checkReleases(
   },
 ): void {
   if (isRoot(client)) return;
-  // During root's rollout, the serving revision still has the mounts that root is withdrawing.
+  // Compare with the desired revision only. During root's rollout, the serving revision still has the mounts
+  // that root is removing.
   const earlier = store.desiredReleases(name);
   const affected = releases.filter((release) =>
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)
@@ -58,8 +71,9 @@ export function checkReleases(
 }
 
 /**
- * Throws `denied` if a token describes a managed directory, a shared volume or a path of a node as the source of a mount. These sources
- * are stored, and root's next deployment of this or another application would mount them.
+ * Throws `denied` if a client with a token declares a managed directory, a shared volume or a host path as
+ * the source of a mount. Such sources are stored, and root's next deployment of this or another application
+ * would mount them.
  */
 export function checkTokenSources(
   sources: MountSources | undefined,

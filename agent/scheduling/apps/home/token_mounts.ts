@@ -1,6 +1,7 @@
 /**
- * Keeps tokens out of covered folders, and out of the projects whose files root runs. Paths are compared by their text, whatever their node
- * is, unless root's deployment has tied them to the home node. See docs/trust.md.
+ * Keeps clients with tokens out of managed directories, and out of the project directories whose files root
+ * runs. Paths are compared as text, regardless of their node, unless root's deployment has tied them to the
+ * home node. See docs/trust.md.
  */
 
 import { posix } from "node:path";
@@ -16,10 +17,13 @@ import { controlsProject, limitsTokens, realPathOf } from "../../../spec/home/pr
 import { owningApplication } from "../../../spec/replica_name.ts";
 import { refusal } from "../check_application.ts";
 
-/** Matches the paths with a link of the kernel that can lead anywhere, such as /proc/1/root. */
+/** Matches paths through kernel symlinks that can lead anywhere, such as /proc/1/root. */
 const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
 
-/** What the checks read of `AppStore`, which calls them. */
+/**
+ * The part of `AppStore` that the mount checks read. It is declared here because `AppStore` calls these
+ * checks.
+ */
 export interface StoredMounts {
   folders(name: string): AppFolders;
   allFolders(): Map<string, AppFolders>;
@@ -30,11 +34,14 @@ type Store = Pick<StoredMounts, "allFolders">;
 
 interface Asking {
   store: Store;
-  /** Absent if the cluster acts by itself. */
+  /** The client that makes the request. Absent if the cluster acts on its own. */
   client?: Principal;
 }
 
-/** Throws `denied` if services that root has not chosen mount more than the same services of root's latest deployment. */
+/**
+ * Throws `denied` if a service that root did not define mounts more than the service of the same name in
+ * root's latest deployment.
+ */
 export function checkMounts(
   services: readonly Service[],
   { store, folders, action }: { store: Store; folders: AppFolders; action: string },
@@ -44,7 +51,8 @@ export function checkMounts(
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
-      // Any other path could be a link to one that is still allowed.
+      // If tokens are limited, reject every host path that root has not granted, because it could be a
+      // symlink to a path that the node still allows.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) =>
         isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })
@@ -60,7 +68,7 @@ export function checkMounts(
   }
 }
 
-/** Throws `denied` if a token's workload or schedule, which belongs to no application, mounts anything of a project. */
+/** Throws `denied` if a token's standalone workload or schedule mounts any files of a project. */
 export function checkSpawn(
   { mounts, files }: Pick<VmSpawnRequest, "mounts" | "files">,
   { store, client }: Asking,
@@ -78,7 +86,10 @@ export function checkSpawn(
   );
 }
 
-/** Throws `denied` if a client that is no administrator chooses what a service runs whose mounts count as a host privilege. */
+/**
+ * Throws `denied` if a client without the admin role controls a service whose writable host mounts count as a
+ * host privilege.
+ */
 export function checkMountRole(
   { mounts }: Pick<VmSpawnRequest, "mounts">,
   { store, folders, client }: Asking & { folders: AppFolders },
@@ -98,7 +109,10 @@ export function checkMountRole(
   );
 }
 
-/** Throws `denied` if a client may not reach into an existing workload, or change its image, because of what that mounts. */
+/**
+ * Throws `denied` if the mounts of an existing workload forbid this client to access the workload's container
+ * or to change its image.
+ */
 export function checkEntry(
   request: VmSpawnRequest,
   { store, client, application = owningApplication(request) }: Asking & {
@@ -110,7 +124,8 @@ export function checkEntry(
   const folders = store.folders(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
-  // Root's job can mount anything, and a replica can be older than root's latest deployment.
+  // Also check the mounts that root's latest deployment does not grant. Root's jobs can mount anything, and a
+  // replica can be older than that deployment.
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );
@@ -124,7 +139,10 @@ export function checkEntry(
   );
 }
 
-/** Returns all that a workload may mount. Of a large request, nodes publish only one mount of each kind, without its target. */
+/**
+ * Returns every mount that a workload might have. For a large spawn request, nodes publish only one mount of
+ * each kind, without its target, so the rest must be looked up or assumed.
+ */
 function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredMounts, "releases">): Mount[] {
   if (mounts.every(({ target }) => target !== "")) return mounts;
   const releases = store.releases(replica?.application ?? "").filter(({ service }) =>
@@ -139,13 +157,18 @@ function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredM
   }));
 }
 
-/** Reports whether a mount is in one of the covered folders, or is a path of the node that not every workload may mount. */
+/**
+ * Returns whether a mount is inside a managed directory, or is a host path that not every workload may mount.
+ */
 export function isOfNode(mount: Mount, folders: AppFolders): boolean {
   const path = realPathOf(mount, folders);
   return path !== undefined && !isPublicPath(path);
 }
 
-/** Reports whether a mount is at, in or around the project or a covered folder of one of these applications. */
+/**
+ * Returns whether a mount equals, contains or is inside the project directory or a managed directory of one
+ * of these applications.
+ */
 function reachesProject(mount: Mount, all: readonly AppFolders[]): boolean {
   if (mount.type !== "bind") return isOfCoveredFolder(mount.source);
   const path = posix.resolve("/", mount.source);
@@ -153,19 +176,28 @@ function reachesProject(mount: Mount, all: readonly AppFolders[]): boolean {
     .some((folder) => overlaps(path, folder) || PROCESS_LINK.test(path));
 }
 
-/** Reports whether a record has files of a project with a home, such as the copy of a small read-only path. */
+/**
+ * Returns whether a record holds files from a project directory on a home node, such as the copy of a small
+ * read-only path.
+ */
 function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boolean {
   const [kind, application] = record.split("/");
   return kind === "content" && all.get(application)?.home !== undefined;
 }
 
-/** Reports whether a mount gives no more than another one. A path inside that could be one that the deployment hides. */
+/**
+ * Returns whether `mount` gives no more access than `granted`. The paths must be equal, because a
+ * subdirectory could be one that root's deployment hides.
+ */
 function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   const path = realPathOf(mount, folders);
   return path !== undefined && path === realPathOf(granted, folders) && (mount.readOnly || !granted.readOnly);
 }
 
-/** Reports whether a mount is on the node on which root has mounted its path. A former home node still allows that path. */
+/**
+ * Returns whether a mount is on the same node as the mount that root granted. This matters because a former
+ * home node still allows that path.
+ */
 function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   // Without a home node, tokens define the services themselves, and their mounts name no node.
   if (folders.home === undefined || mount.type !== "bind") return true;

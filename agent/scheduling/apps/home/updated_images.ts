@@ -1,4 +1,4 @@
-/** Remembers which images `update` has set, so that `up` can ask before it reverts one. */
+/** Remembers which images `hypercore update` has set, so that `up` can ask the user before reverting one. */
 
 import { create } from "@bufbuild/protobuf";
 import {
@@ -11,9 +11,9 @@ import {
 interface ImageChange {
   before: readonly Service[];
   services: readonly Service[];
-  /** Name of the service whose image `update` sets. */
+  /** Name of the service that gets a new image from `hypercore update`. */
   updated?: string;
-  /** Reports whether a service gets the image of its Compose file. */
+  /** Returns whether the change gives a service the image from its Compose file. */
   isDeployed?: (service: string) => boolean;
 }
 
@@ -29,7 +29,10 @@ export function updatedImages(
   return withPresentImages([...known, ...added].filter(({ service }) => !isDeployed?.(service)), services);
 }
 
-/** Returns the entries with the images of these services, which differ after a failed update or a rollback. */
+/**
+ * Returns the entries with `present` set to each service's current image, which can have changed through a
+ * failed update or a rollback.
+ */
 export function withPresentImages(
   known: readonly UpdatedImage[],
   services: readonly Service[],

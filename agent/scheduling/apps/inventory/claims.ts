@@ -1,6 +1,7 @@
 /**
- * Most volumes and secrets have their application's name as a prefix. The others are named only by revisions, which `down` deletes. So
- * each change and each removal of an application stores those names as its claims, in the record that outlives the application.
+ * Tracks the volumes and secrets that an application uses but that lack its name as a prefix. Only revisions
+ * name these, and `down` deletes the revisions. So each change and each removal stores the names as the
+ * application's claims, in the directory record, which outlives the application.
  *
  * @module
  */
@@ -27,7 +28,10 @@ export interface ClaimSources {
   next?: AppRevision;
 }
 
-/** Returns the stored claims of an application, together with those of its revisions. */
+/**
+ * Returns an application's claims (its volumes and secrets without its name prefix): the stored claims merged
+ * with those found in its revisions.
+ */
 export function claimsOf(application: string, { store, volumeRecords, next }: ClaimSources): AppClaims {
   const { claims: stored = create(AppClaimsSchema), origins, keptBackup } = store.folders(application);
   const revisions = [...next ? [next] : [], ...store.revisions(application).map(({ value }) => value)];
@@ -35,7 +39,8 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
   const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
   const registers = volumeRecords.registers().filter(({ name }) => !isNamedAfter(application, name));
-  // Version 0.4.0 stored no claims. Its record names the volumes that were copied from Docker or backed up, but not who declared them.
+  // Version 0.4.0 stored no claims. Its directory record lists the volumes that were copied from Docker or
+  // backed up, but not which application declared them.
   const recorded = registers.filter(({ id, name }) =>
     origins.some(({ volume }) => volume === name) || keptBackup?.volumeIds.includes(id)
   );
@@ -54,8 +59,10 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
 }
 
 /**
- * Like {@linkcode claimsOf}, but omits the volumes that have neither data nor backups. Returns undefined if no claim remains and the
- * application leaves no other records. Empty claims show that the application was not taken down by version 0.4.0, which stored none.
+ * Returns the claims to store: the result of {@linkcode claimsOf} without the volumes that have neither data
+ * nor backups. Returns undefined if no claim remains and the application leaves no other records. Otherwise
+ * even empty claims are stored, to show that the application was not removed by version 0.4.0, which stored
+ * none.
  */
 export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
   const claims = claimsOf(application, sources);
@@ -68,7 +75,7 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
   return { ...claims, volumes, externalVolumes, convertedPaths };
 }
 
-/** Returns the paths that are or have been managed directories by an application's record, oldest first. */
+/** Returns the current and former managed directories in an application's directory record, oldest first. */
 export function convertedPathsOf({ claims, volumes }: AppFolders): HostPath[] {
   const all = [...claims?.convertedPaths ?? [], ...volumes];
   const unique = new Map(all.map(({ node, path }) => [`${node}:${path}`, { node, path }]));

@@ -1,7 +1,7 @@
 /**
- * The inventory of an application: everything that it owns, whether it is running, stopped or down. Data outlives deployments, so a
- * command that restores, moves or deletes an application's data asks here, and not the current revision. The inventory is derived from
- * records and calls no other node.
+ * The inventory of an application: everything that it owns, whether it is running, stopped or down. Data
+ * outlives deployments, so commands that restore, move or delete an application's data consult the inventory
+ * instead of the current revision. The inventory is derived from records, without calling other nodes.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -52,7 +52,10 @@ export interface AppInventoryOptions {
   schedules: Pick<ScheduleRecords, "list">;
 }
 
-/** Lists what applications own. An application need not be deployed, and an unknown one owns nothing. */
+/**
+ * Lists what applications own. Also works for applications that are not deployed. An unknown application owns
+ * nothing.
+ */
 export class AppInventory {
   readonly #options: AppInventoryOptions;
 
@@ -69,7 +72,8 @@ export class AppInventory {
     );
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
-    // Another application that mounts the same volume may have taken it to Docker.
+    // Check the records of all applications, because another one that mounts the same volume may have
+    // migrated the data back to Docker.
     const records = [...store.allFolders()];
     const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({
@@ -100,8 +104,9 @@ export class AppInventory {
   }
 
   /**
-   * Returns the applications that are down, each with the existing volumes that only it uses. Omits applications without such volumes.
-   * There can be a thousand, so this reads the volumes and their users only once.
+   * Returns the applications that are down, each with the existing volumes that no one else uses. Omits
+   * applications without such volumes. There can be a thousand applications, so the volumes and their users
+   * are read only once.
    */
   down(): Map<string, InventoryVolume[]> {
     const { store, volumeRecords } = this.#options;
@@ -132,7 +137,10 @@ export class AppInventory {
     return down;
   }
 
-  /** Returns the names of volumes that an application has declared as external, or that others use. The volumes need not exist. */
+  /**
+   * Returns the names of the volumes that an application has declared as external, or that other applications
+   * or workloads use. The volumes need not exist.
+   */
   foreignNames(application: string): string[] {
     const { externalVolumes } = claimsOf(application, this.#options);
     return [...externalVolumes, ...this.#otherUsers().volumes({ except: application })];
@@ -144,7 +152,8 @@ export class AppInventory {
     const stored = store.folders(application).dockerMigration;
     const home = volumeRecords.homes.assigned(application);
     if (stored !== undefined || !home?.isMovedIn) return stored;
-    // Version 0.4.0 recorded only that the node became the home node, which the first migration caused.
+    // Version 0.4.0 did not record the migration itself. Use the time at which the node became the home node,
+    // which the first migration caused.
     return create(DockerMigrationSchema, { node: home.node, nodeId: home.nodeId, atMs: home.askedAtMs });
   }
 
@@ -198,7 +207,10 @@ export class AppInventory {
     return volumes.sort((a, b) => compareTexts(a.name, b.name) || a.createdAtMs - b.createdAtMs);
   }
 
-  /** Returns a test for the names of an application's volumes. It also holds for deleted volumes that only offsite backups still name. */
+  /**
+   * Returns a function that tests whether a volume name belongs to an application. It also matches deleted
+   * volumes that exist only in offsite backups.
+   */
   listsName(application: string, claims = claimsOf(application, this.#options)): (name: string) => boolean {
     return (name) => isNamedAfter(application, name) || claims.volumes.includes(name);
   }
@@ -273,7 +285,8 @@ export class AppInventory {
       ...home === undefined ? [] : [{ node: home.node, path: home.folder }],
       ...uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path }))),
     ];
-    // A migration back to Docker makes a managed directory a plain one again.
+    // Skip outdated volumes, because a migration back to Docker turns a managed directory into a plain one
+    // again.
     const converted = [
       ...volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume)),
       ...managed.map(({ node, path }) => ({ node: node!.name, path })),
@@ -290,7 +303,7 @@ export class AppInventory {
   }
 }
 
-/** Returns the volumes of an application with their `otherUsers`. */
+/** Returns the volumes of an application with the field `otherUsers` filled in. */
 function withUsers(
   volumes: readonly InventoryVolume[],
   { application, others, managedDirectories }: {
@@ -300,7 +313,7 @@ function withUsers(
   },
 ): InventoryVolume[] {
   return volumes.map((volume) => {
-    // A deleted volume has users too: they can restore its backups.
+    // Find users even for a deleted volume, because they can restore its backups.
     const directories = managedDirectories.filter((each) =>
       each.volume === volume.name && !each.isOnFormerHome
     );
@@ -308,7 +321,10 @@ function withUsers(
   });
 }
 
-/** Returns the part of a name that a volume shares with its set-aside data, and with the application that it is named after. */
+/**
+ * Returns the application name with which a volume's name starts. Set-aside data has the same prefix as the
+ * volume that it came from.
+ */
 function stemOf(name: string): string {
   return ownerByName(setAsideFrom(name) ?? name);
 }

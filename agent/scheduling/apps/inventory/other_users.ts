@@ -26,20 +26,26 @@ export interface UserSources {
   core: Pick<ClusterCore, "list">;
 }
 
-/** What one application, workload or schedule uses. */
+/** The volumes, secrets and host paths that one application, workload or schedule uses. */
 interface Use {
-  /** For messages, such as `application "wiki"`. */
+  /** Description of the user for messages, such as `application "wiki"`. */
   user: string;
-  /** The application to which the user belongs; absent if there is none. */
+  /** The application that the workload or schedule belongs to, if any. */
   owner?: string;
   /** Names or ids of volumes. */
   volumes: readonly string[];
   secrets: readonly string[];
-  /** Sources of bind mounts, and the project's directory. `node` is the name or id of their node, and is absent if it may be any node. */
+  /**
+   * The sources of bind mounts, and the project directory. `node` is the name or id of the path's node, and
+   * is absent if it could be any node.
+   */
   hostPaths: readonly { node?: string; path: string; mayHaveData: boolean }[];
 }
 
-/** Finds everybody but one application who uses a volume or a secret. Applications count also while they are down. */
+/**
+ * Finds the users of a volume or secret other than a given application. Applications that are down count as
+ * users too.
+ */
 export class OtherUsers {
   readonly #uses: Use[];
   readonly #byVolume = new Map<string, Use[]>();
@@ -79,8 +85,8 @@ export class OtherUsers {
   }
 
   /**
-   * Returns who mounts a volume: by its name, or through one of the managed directories at which it is mounted. Set-aside data belongs to
-   * the users of the volume from which it came.
+   * Returns the other users that mount a volume, either by name or through one of its managed directories.
+   * Set-aside data counts as used by the users of the volume that it came from.
    */
   ofVolume(
     { id, name }: Pick<InventoryVolume, "id" | "name">,
@@ -93,7 +99,7 @@ export class OtherUsers {
     return usersOf([...byName, ...byPath], except);
   }
 
-  /** Returns the names and ids of all volumes that others use. */
+  /** Returns the names and ids of all volumes that are used by anyone other than the application `except`. */
   volumes({ except }: { except: string }): string[] {
     return [...this.#byVolume].filter(([, uses]) => usersOf(uses, except).length > 0).map(([key]) => key);
   }
@@ -129,11 +135,15 @@ function dependsOn(
   directory: ManagedDirectory,
 ): boolean {
   if (node !== undefined && node !== directory.node!.name && node !== directory.node!.id) return false;
-  // A monitor that reads all of /srv does not depend on a project there.
+  // A read-only mount of a parent directory does not count. For example, a monitor that reads all of /srv
+  // does not depend on a project there.
   return overlaps(path, directory.path) && (mayHaveData || isWithin(path, directory.path));
 }
 
-/** Returns what the record that outlives an application says about it. */
+/**
+ * Returns what an application uses according to its directory record, which still exists when the application
+ * is down.
+ */
 function recordedUse(name: string, { claims, home, rootMounts, mounts, keptBackup }: AppFolders): Use {
   const all = [...rootMounts, ...mounts].map(({ mount }) => mount!);
   const use = useOf(`application "${name}"`, create(VmSpawnRequestSchema, { mounts: all }), home?.node);
@@ -141,7 +151,7 @@ function recordedUse(name: string, { claims, home, rootMounts, mounts, keptBacku
   return {
     user: use.user,
     owner: name,
-    // Version 0.4.0 stored no claims, but the ids of the volumes that it backed up.
+    // Include the ids of the backed-up volumes, because version 0.4.0 stored only these and no claims.
     volumes: [...use.volumes, ...claims?.volumes ?? [], ...keptBackup?.volumeIds ?? []],
     secrets: claims?.secrets ?? [],
     hostPaths: [...use.hostPaths, ...project],
