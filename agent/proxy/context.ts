@@ -30,22 +30,31 @@ export interface WorkerContext {
   readonly workloads: LocalWorkloads;
   readonly stale: StaleRoutes;
   readonly waiting: WaitingRequests;
-  /** Parent of the pools whose places need file descriptors, see {@linkcode ProxyLimits.maxTotal}. */
+  /**
+   * The worker's overall pool of file descriptors, shared by all connection pools; see {@linkcode
+   * ProxyLimits.maxTotal}.
+   */
   readonly total: Shares;
-  /** Pool of the streams of all HTTP/2 connections. */
+  /** Pool that limits the total number of streams across all HTTP/2 connections. */
   readonly streams: Shares;
   readonly routes: RouteTable;
   /** Domains with certificates; replaced after each change of the certificates. */
   sites: Sites;
   readonly now: () => number;
-  /** Replaced after each change of the settings. */
+  /** Tests whether a client address is a trusted proxy. Replaced after each change of the settings. */
   isTrustedProxy: TrustedProxies;
-  /** See `SiteSettings.trustedProxies`. */
+  /** Whether the list of trusted proxies is currently unknown; see `SiteSettings.trustedProxies`. */
   areProxiesUnknown?: boolean;
-  /** Replaced after each change of the settings or of the cluster's addresses. */
+  /**
+   * Classifies client addresses for allow lists. Replaced after each change of the settings or of the
+   * cluster's addresses.
+   */
   clients: Clients;
   readonly passwords: PasswordChecks;
-  /** Whether another process takes over. Each HTTP/1.1 response then tells its client to use a new connection. */
+  /**
+   * Whether a new proxy process is taking over. Each HTTP/1.1 response then tells the client to open a new
+   * connection.
+   */
   isRetiring?: boolean;
 }
 
@@ -56,17 +65,27 @@ export interface ClientInfo {
   /** Address and port that the client is connected to, as in a Host field; absent if the peer is another node. */
   readonly host?: string;
   readonly secure: boolean;
-  /** Whether the peer is a trusted proxy, or may be one, so that its `X-Forwarded-*` or `Forwarded` headers are read. It can change. */
+  /**
+   * Whether the peer is or may be a trusted proxy, so that `X-Forwarded-*` and `Forwarded` headers are read.
+   * The value can change while the connection is open.
+   */
   readonly mayBeProxy?: boolean;
   /**
-   * Set if the peer is the authenticated proxy of another node; the `Hypercore-Hop` header of its requests identifies the client.
+   * Set if the peer is the authenticated proxy of another node. The `Hypercore-Hop` header of each request
+   * then identifies the real client.
    */
   readonly hop?: { node: string };
-  /** Place of the connection in its pool. It counts for the client and workload of the latest request. */
+  /**
+   * The connection's slot in the connection pool. The slot is charged to the client and the workload of the
+   * latest request.
+   */
   readonly place?: Place;
 }
 
-/** A client of a host port. Load balancers keep their connections for long, so {@linkcode mayBeProxy} follows the settings. */
+/**
+ * A client connection to a host port. Load balancers keep connections open for a long time, so {@linkcode
+ * mayBeProxy} is reevaluated when the settings change.
+ */
 export class AcceptedClient implements ClientInfo {
   readonly address: string;
   readonly hostPort: number;

@@ -1,32 +1,45 @@
-/** Time without a response after which the next name server is asked too, milliseconds. */
+/** How long to wait for a name server before also asking the next server, in milliseconds. */
 export const NEXT_SERVER_MS = 1_000;
 /**
- * Time without a response after which a later server's "no such name" is accepted, milliseconds. Only the earlier server may know the
- * name, as in a company's network. C libraries wait 5 s.
+ * How long to wait for a preferred name server before accepting "no such name" from a later server, in
+ * milliseconds. The preferred server may be the only one that knows the name, as in a company network. C
+ * libraries wait 5 s.
  */
 export const PATIENCE_MS = 4_000;
-/** The same for a server that has long been silent, which may only have lost one query, milliseconds. */
+/**
+ * Minimum wait for a preferred name server that has been unresponsive for a long time, in milliseconds. The
+ * server may merely have lost a single query.
+ */
 export const GRACE_MS = 100;
 /** Response codes after which the next name server is tried, as C libraries do: SERVFAIL, NOTIMP and REFUSED (RFC 1035 §4.1.1). */
 const FAILURES: readonly number[] = [2, 4, 5];
 
-/** A query as it was sent to one name server. Times are milliseconds on a steady clock. */
+/** One attempt to resolve a query at one name server. Times are in milliseconds on a monotonic clock. */
 export interface Attempt {
   askedMs: number;
-  /** Time of the oldest query of any client since which the server had been silent; at most `askedMs`. */
+  /** Time since which the name server has not responded to any client's query. Never later than `askedMs`. */
   silentSinceMs: number;
   isPending: boolean;
-  /** Absent while it is pending, and if the server is unreachable or has timed out. */
+  /**
+   * The name server's response. Absent while the attempt is pending, and if the server is unreachable or has
+   * timed out.
+   */
   response?: Uint8Array<ArrayBuffer>;
 }
 
-/** What to do for a query: ask the next server, wait for a response or until a time, or end with a response if there is one. */
+/**
+ * The next step for a forwarded query: ask the next name server, wait for a response until a deadline, or
+ * finish (with a response, if there is one).
+ */
 export type Step =
   | { type: "ask" }
   | { type: "wait"; untilMs: number }
   | { type: "end"; response?: Uint8Array<ArrayBuffer> };
 
-/** Decides the next step from the attempts so far, which are in the order of the servers. `servers` is the number of all servers. */
+/**
+ * Decides the next step for a forwarded query. `attempts` are the attempts so far, in the order of the name
+ * servers. `servers` is the total number of name servers.
+ */
 export function nextStep(
   attempts: readonly Attempt[],
   { servers, nowMs }: { servers: number; nowMs: number },
@@ -47,7 +60,7 @@ export function nextStep(
   return { type: "end", response: attempts.find(({ response }) => response !== undefined)?.response };
 }
 
-/** Reports whether a response says that its server cannot or will not resolve the name. */
+/** Reports whether a DNS response says that the server cannot or will not resolve the name. */
 export function isFailure(response: Uint8Array): boolean {
   return FAILURES.includes(response[3] & 15);
 }

@@ -20,36 +20,52 @@ import { withoutPrivateAddresses } from "./public_names.ts";
 import { QueryPacer } from "./query_pacer.ts";
 
 /**
- * Maximum number of concurrent DNS queries of a container; further ones are dropped. Those that wait for other name servers are counted
- * separately, so that the names of workloads resolve while these are down.
+ * Maximum number of concurrent DNS queries per container. Further queries are dropped. Forwarded queries are
+ * counted separately, so that workload names still resolve while the upstream name servers are down.
  */
 export const MAX_CONTAINER_QUERIES = 128;
-/** Maximum number of concurrent TCP connections of a container to the DNS server; further ones are closed. */
+/**
+ * Maximum number of concurrent TCP connections from one container to the DNS server. Further connections are
+ * closed.
+ */
 export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
 /** Idle timeout of a DNS connection, milliseconds. */
 const IDLE_MS = 10_000;
 /** Delay before retrying to open the port, in milliseconds. */
 const RETRY_MS = 1_000;
-/** Interval at which a retired server looks whether it is done, milliseconds. */
+/**
+ * How often a DNS server that is being replaced checks whether all pending queries are answered, in
+ * milliseconds.
+ */
 const RETIRE_POLL_MS = 50;
 const MAX_QUERY_BYTES = 4_096;
-/** Cost of a query by its protocol, and what forwarding adds, in plain queries. That of TCP covers the packets of a whole connection. */
+/**
+ * Rate-limit cost of a query by protocol, and the extra cost of forwarding. The unit is one plain UDP query.
+ * The TCP cost includes the packets of a whole connection.
+ */
 const COSTS = { udp: 1, tcp: 8, forwarding: 3 };
-/** Length of a query or forwarded response that costs as much as a further plain query, bytes. */
+/**
+ * For rate limiting, this many bytes of a query or forwarded response cost as much as one additional query.
+ */
 const BYTES_PER_COST = 256;
-/** Number of datagrams after which the thread's other work gets a turn. Reads of a socket that is never empty would leave it none. */
+/**
+ * Number of datagrams after which the receive loop yields to the event loop. Otherwise a socket that is never
+ * empty would starve all other work.
+ */
 const MAX_QUERIES_PER_TURN = 32;
-/** Shortest interval between two warnings about delayed queries, milliseconds. */
+/** Minimum interval between two warnings about delayed queries, in milliseconds. */
 const WARN_MS = 60_000;
 /**
- * UDP_GRO, with which a batch of datagrams stays the one packet as which the firewall has counted it, and SO_RCVBUF, so that the
- * burst of one container leaves room for the queries of others. `net.core.rmem_max` limits the second.
+ * Socket options of the UDP port. UDP_GRO keeps a batch of datagrams as the single packet that the firewall
+ * has counted. SO_RCVBUF enlarges the receive buffer, so that one container's burst leaves space for the
+ * queries of other containers. `net.core.rmem_max` caps the buffer size.
  */
 const UDP_OPTIONS: readonly SocketOption[] = [[17, 104, 1], [1, 8, 8 << 20]];
 
 /**
- * Result of resolving a name for a container: its records, that it does not exist, or the name servers to which the query is forwarded, in
- * the order in which they are tried. Undefined if the client is not a container of this node.
+ * Result of resolving a name for a container: the name's records, "unknown" if the name does not exist, or
+ * the name servers to forward the query to, in order of preference. Undefined if the client is not a
+ * container of this node.
  */
 export type Resolution =
   | NameRecords
@@ -59,7 +75,7 @@ export type Resolution =
     servers: readonly string[];
     /** IPv4 and IPv6 addresses of the name. If present, only queries for other types of records are forwarded. */
     addresses?: readonly string[];
-    /** Whether a name with a private address does not exist for the container. */
+    /** Whether names that resolve to private addresses are hidden from the container. */
     isPublicOnly?: boolean;
   }
   | undefined;
@@ -100,8 +116,8 @@ export class DnsServer implements AsyncDisposable {
   }
 
   /**
-   * Opens the UDP and TCP port. If that fails, logs the reason and retries until disposal. Beside a server that listens on all addresses,
-   * only the UDP port can be opened.
+   * Opens the UDP and TCP ports. If that fails, logs the reason and retries until disposal. If another DNS
+   * server listens on all addresses, only the UDP port can be opened.
    */
   start(): void {
     const { hostname, port, log } = this.#options;
@@ -138,14 +154,20 @@ export class DnsServer implements AsyncDisposable {
     return [this.#queries, this.#forwarded, this.#connections].some((counts) => !counts.isEmpty);
   }
 
-  /** Sets whether a successor may open the UDP port, which then gets all queries. Beside a server on all addresses, the port stays shared. */
+  /**
+   * Sets whether a successor process may open the UDP port, and so receive all further queries. The port
+   * always stays shared if another DNS server listens on all addresses.
+   */
   share(isShared: boolean): void {
     if (this.#udp !== undefined && (isShared || this.#tcp !== undefined)) {
       shareUdpPort(this.#options, isShared);
     }
   }
 
-  /** Closes the ports for a successor, after answering the queries that have arrived. */
+  /**
+   * Answers the queries that have already arrived, then closes the ports so that a successor process takes
+   * over.
+   */
   async retire(): Promise<void> {
     if (this.#tcp) closeQuietly(this.#tcp);
     for (let ms = 0; this.isBusy && ms < RESPONSE_MS; ms += RETIRE_POLL_MS) await sleep(RETIRE_POLL_MS);
@@ -179,7 +201,7 @@ export class DnsServer implements AsyncDisposable {
         const sent = response instanceof Promise
           ? response.then((late) => late && udp.send(late, from))
           : response && udp.send(response, from);
-        sent?.catch(() => {}); // the container has ended, or this server
+        sent?.catch(() => {}); // the container has exited, or this server has closed
       } catch (error) {
         if (!this.#closing.signal.aborted) {
           this.#options.log.debug("DNS query lost", { error: String(error) });
@@ -213,7 +235,10 @@ export class DnsServer implements AsyncDisposable {
     }
   }
 
-  /** Like `#answer`, after the wait that the container's rate requires. Returns undefined if that would be too long. */
+  /**
+   * Like `#answer`, but first delays the query as the container's rate limit requires. Returns undefined if
+   * the delay would be too long.
+   */
   #answerInTurn(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
     if (bytes.length > MAX_QUERY_BYTES) return undefined;
     const nowMs = performance.now();
@@ -280,7 +305,10 @@ function lengthCost(message: Uint8Array | undefined): number {
   return Math.floor((message?.length ?? 0) / BYTES_PER_COST);
 }
 
-/** Shuffles addresses, because most clients take the first. The client's own address stays first, so that it can listen there. */
+/**
+ * Shuffles the addresses, because most clients use the first address. The client's own address is always
+ * first, so that a server can resolve its own name and listen on the result.
+ */
 function ordered({ type, data }: NameRecords, client: string): NameRecords {
   if (type !== "A") return { type, data };
   const drawn = data.map((address) => ({ address, lot: address === client ? -1 : Math.random() }));
@@ -305,7 +333,7 @@ class Counts {
     return (this.#counts.get(key) ?? 0) >= this.max;
   }
 
-  /** Counts `work` until it has ended. */
+  /** Runs `work`, and counts it against the container's limit while it runs. */
   async during<T>(key: string, work: () => T | Promise<T>): Promise<T> {
     this.add(key);
     try {
@@ -326,7 +354,10 @@ class Counts {
   }
 }
 
-/** Shares the port only if another server has it already, because any process that may open a shared port can take its queries. */
+/**
+ * Opens the UDP port. Address reuse is enabled only if another server already has the port, because any
+ * process that can bind a shared port can steal the queries.
+ */
 function listenByUdp(address: { hostname: string; port: number }): Deno.DatagramConn {
   try {
     return Deno.listenDatagram({ transport: "udp", ...address });

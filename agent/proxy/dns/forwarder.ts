@@ -3,50 +3,72 @@ import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { type Attempt, isFailure, NEXT_SERVER_MS, nextStep } from "./attempts.ts";
 import { readMessage, writeMessage } from "./message.ts";
 
-/** Timeout for the response of a name server, milliseconds. glibc waits as long: twice 5 s. */
+/**
+ * Timeout for the response of a name server, in milliseconds. This matches glibc, which tries twice for 5 s.
+ */
 export const RESPONSE_MS = 10_000;
-/** Maximum number of name servers whose silence is remembered; the oldest is forgotten. */
+/**
+ * Maximum number of unresponsive name servers that are tracked. Beyond the limit, the oldest entry is
+ * dropped.
+ */
 export const MAX_SILENT_SERVERS = 256;
-/** Maximum size of a UDP response, bytes; clients retry over TCP for longer ones. */
+/** Maximum size of a UDP response, in bytes. Clients retry over TCP for longer responses. */
 const MAX_UDP_BYTES = 8_192;
-/** Number of datagrams that are not the response, after which a server has failed. A workload can choose its own servers. */
+/**
+ * Number of unrelated datagrams after which a query to a name server fails. The limit is needed because a
+ * workload can choose arbitrary name servers.
+ */
 const MAX_STRAY_DATAGRAMS = 8;
 const DNS_PORT = 53;
 
 export interface ForwardOptions {
-  /** IP addresses of the name servers, the preferred one first. A link-local one has a zone, as in `fe80::1%eth0`. */
+  /**
+   * IP addresses of the name servers, in order of preference. A link-local address includes a zone, as in
+   * `fe80::1%eth0`.
+   */
   servers: readonly string[];
   isTcp: boolean;
 }
 
-/** An attempt with its socket. */
+/** An attempt to query one name server, with a function that closes the socket. */
 interface Exchange extends Attempt {
-  /** The server's address and the protocol. */
+  /** Identifies the name server by address and protocol. */
   key: string;
   cancel(): void;
 }
 
 /**
- * Forwards DNS queries to name servers. Each query goes to the preferred server first, and to the next one when that fails or is
- * silent (attempts.ts). So a server that is down delays only the first queries, and one that is back is used again at once.
+ * Forwards DNS queries to name servers. Each query goes to the preferred server first, and to the next server
+ * if the previous server fails or does not respond (attempts.ts). So a server that is down delays only the
+ * first queries, and a server that has recovered is used again immediately.
  *
- * A query has at most one socket per server. After its end, one per server stays open for a moment, to notice a response.
+ * A query uses at most one socket per server. After a query has finished, one socket per server stays open
+ * briefly, to notice a late response.
  */
 export class Forwarder {
   readonly #signal: AbortSignal;
   readonly #port: number;
-  /** Values of {@linkcode Attempt.silentSinceMs}, by {@linkcode Exchange.key}. */
+  /**
+   * For each unresponsive name server, the time since which it has not responded. Keyed by {@linkcode
+   * Exchange.key}.
+   */
   readonly #silent = new Map<string, number>();
-  /** Timers that end the exchanges which have outlasted their queries, by key. */
+  /**
+   * For each name server, one exchange that stays open after the query has finished, and the timer that
+   * cancels the exchange.
+   */
   readonly #lingering = new Map<string, { exchange: Exchange; timer: ReturnType<typeof setTimeout> }>();
 
-  /** `signal` ends all queries. `port` is that of the servers. */
+  /** `signal` aborts all queries. `port` is the port of the upstream name servers. */
   constructor({ signal, port = DNS_PORT }: { signal: AbortSignal; port?: number }) {
     this.#signal = signal;
     this.#port = port;
   }
 
-  /** Returns the response to a query: the first server's failure if none resolves it, and undefined if none responds. */
+  /**
+   * Forwards a query and returns the response. If no server resolves the name, returns the first server's
+   * error response. Returns undefined if no server responds.
+   */
   async forward(
     query: Uint8Array<ArrayBuffer>,
     { servers, isTcp }: ForwardOptions,
@@ -98,7 +120,8 @@ export class Forwarder {
     const { key, response, askedMs } = exchange;
     const lingering = this.#lingering.get(key);
     exchange.isPending = false;
-    // A server that takes long to fail delays queries as a silent one does.
+    // A slow error response does not count as a sign of life, because it delays queries just like no
+    // response.
     if (response !== undefined && (!isFailure(response) || performance.now() - askedMs < NEXT_SERVER_MS)) {
       this.#silent.delete(key);
     }
@@ -107,7 +130,11 @@ export class Forwarder {
     this.#lingering.delete(key);
   }
 
-  /** Ends an exchange that its query no longer needs. If all ended at once, a faster server would hide that this one works. */
+  /**
+   * Releases an exchange that the query no longer needs. One exchange per server stays open briefly.
+   * Otherwise a faster server would always win, and the forwarder would never learn that the slower server
+   * works again.
+   */
   #release(exchange: Exchange): void {
     if (this.#lingering.has(exchange.key)) return exchange.cancel();
     this.#lingering.set(exchange.key, { exchange, timer: setTimeout(exchange.cancel, NEXT_SERVER_MS) });
@@ -169,8 +196,8 @@ async function askByTcp(
 }
 
 /**
- * Returns an IP address in the form in which equal addresses are equal texts. Omits the zone of a link-local IPv6 address, such as
- * `fe80::1%eth0`, because senders are reported without it.
+ * Returns an IP address in canonical form, so that addresses can be compared as strings. Omits the zone of a
+ * link-local IPv6 address, such as `fe80::1%eth0`, because senders are reported without a zone.
  */
 function canonical(address: string): string {
   return address.includes(":") ? new URL(`http://[${address.replace(/%.*/, "")}]`).hostname : address;

@@ -13,9 +13,15 @@ const TTL_S = 5;
 const SERVER_FAILURE = 2;
 /** Response code NXDOMAIN. */
 const NAME_ERROR = 3;
-/** Sizes of a response, bytes: in a datagram, in one with EDNS (RFC 6891) that needs no fragments, and over TCP. */
+/**
+ * Maximum size of a DNS response, in bytes: over plain UDP, over UDP with EDNS (RFC 6891) without
+ * fragmentation, and over TCP.
+ */
 const RESPONSE_BYTES = { udp: 512, edns: 1_232, tcp: 65_535 };
-/** Maximum number of entries in each section of a query. One with more is dropped before it is decoded. */
+/**
+ * Maximum number of entries in each section of a DNS query. A query with more entries is dropped before it is
+ * decoded.
+ */
 export const MAX_QUERY_RECORDS = 16;
 /** A compressed name that refers to the name in the question (RFC 1035, section 4.1.4). */
 const QUESTION_POINTER = Uint8Array.of(0xc0, 12);
@@ -33,10 +39,10 @@ const EDNS_RECORD = Uint8Array.of(
   0,
   0,
 );
-/** Matches the names that a record can hold. */
+/** Matches domain names that are valid in a DNS record. */
 const DOMAIN_NAME = /^(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*$/;
 
-/** The records of a name: IPv4 or IPv6 addresses, or the names of an address. */
+/** The DNS records of a name: IPv4 addresses, IPv6 addresses, or host names for a reverse lookup. */
 export interface NameRecords {
   type: "A" | "AAAA" | "PTR";
   data: readonly string[];
@@ -78,8 +84,9 @@ export function parseQuery(bytes: Uint8Array): DnsQuery | undefined {
 }
 
 /**
- * Encodes the response with the records of a name; without any if the query is for another type. If they do not fit, it is marked as
- * truncated and has the first ones, for clients that do not ask again over TCP.
+ * Encodes a response with the records of a name. The response is empty if the query asks for another record
+ * type. If the records do not fit, the response is marked as truncated but still has the first records, for
+ * clients that do not retry over TCP.
  */
 export function recordsResponse(
   query: DnsQuery,
@@ -97,7 +104,10 @@ export function recordsResponse(
   return respond(query, dnsPacket.AUTHORITATIVE_ANSWER | dnsPacket.TRUNCATED_RESPONSE, answers);
 }
 
-/** Returns those of a name's IP addresses that a query asks for; undefined if it asks for another type of record. */
+/**
+ * Returns a name's IPv4 or IPv6 addresses, whichever the query asks for. Returns undefined if the query asks
+ * for another record type.
+ */
 export function addressRecords({ type }: DnsQuery, addresses: readonly string[]): NameRecords | undefined {
   if (type !== "A" && type !== "AAAA") return undefined;
   return { type, data: addresses.filter((address) => isIPv4(address) === (type === "A")) };

@@ -1,4 +1,7 @@
-/** Which names exist for a workload that may reach only the internet: none that tell of its node's networks. */
+/**
+ * Filters DNS for workloads that may reach only the internet, by hiding all names that reveal the node's
+ * private networks.
+ */
 
 // @ts-types="@types/dns-packet"
 import { Buffer } from "node:buffer";
@@ -10,22 +13,30 @@ import { type DnsQuery, recordsResponse, reversedAddress, unknownResponse } from
 const LOCAL_DOMAIN =
   /(^|\.)(internal|intranet|private|corp|home|lan|local|localdomain|home\.arpa|([cd]|[89ab]\.e)\.f\.ip6\.arpa)$/;
 
-/** Reports whether a lower-case name can only be one of a local network, so that no name server is asked. */
+/**
+ * Reports whether a lower-case name can exist only in a local network. Such a query is not forwarded to a
+ * name server.
+ */
 export function isLocalName(name: string): boolean {
   const reversed = reversedAddress(name);
   return reversed === undefined ? !name.includes(".") || LOCAL_DOMAIN.test(name) : isPrivateAddress(reversed);
 }
 
-/** Returns a name server's response, or in place of one with a private address, that there is none. Throws if it is malformed. */
+/**
+ * Returns a name server's response unchanged, unless it contains a private address. In that case, returns a
+ * response that says that no address exists. Throws if the response is malformed.
+ */
 export function withoutPrivateAddresses(query: DnsQuery, response: Uint8Array): Uint8Array {
   const { answers = [], additionals = [] } = dnsPacket.decode(Buffer.from(response));
-  // The addresses of a zone's name servers can come with any answer.
+  // For address queries, the additional section is ignored, because any answer can include the addresses of
+  // the zone's name servers.
   const isAddressQuery = query.type === "A" || query.type === "AAAA";
   const isPrivate = [...answers, ...isAddressQuery ? [] : additionals].some((record) =>
     (record.type === "A" || record.type === "AAAA") && isPrivateAddress(record.data)
   );
   if (!isPrivate) return response;
-  // The name may have a public IPv4 address, which musl would discard after NXDOMAIN.
+  // Responds with an empty answer instead of NXDOMAIN, because the name may have a public IPv4 address, which
+  // musl would discard after NXDOMAIN.
   if (query.type === "AAAA") return recordsResponse(query, { type: "AAAA", data: [], isTcp: false });
   return unknownResponse(query);
 }

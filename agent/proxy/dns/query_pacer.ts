@@ -1,22 +1,35 @@
-/** Number of plain queries of a container that are answered per second. Further ones wait. It is below the kernel's `MAX_QUERY_PACKETS`. */
+/**
+ * Number of plain DNS queries per second that are answered for one container. Further queries are delayed.
+ * The rate is below the firewall's limit, `MAX_QUERY_PACKETS`.
+ */
 export const MAX_QUERY_RATE = 2_000;
-/** Number of plain queries that a container can send at once without a wait. */
+/** Number of plain DNS queries that a container can send in a burst without being delayed. */
 export const MAX_QUERY_BURST = 1_000;
-/** Longest wait of a query, milliseconds. One that would wait longer is dropped. */
+/** Maximum delay of a rate-limited DNS query, in milliseconds. A query that would wait longer is dropped. */
 export const MAX_QUERY_WAIT_MS = 1_000;
-/** Waits end at multiples of this, milliseconds, because queries cost less in batches. */
+/**
+ * Delays are rounded up to multiples of this many milliseconds, because queries are cheaper to process in
+ * batches.
+ */
 const STEP_MS = 5;
 
 /**
- * A token bucket for each container, which delays the queries beyond its rate. If they were dropped, a busy client would wait for the
- * timeout of its resolver, which is five seconds in glibc. Costs are in plain queries, and times are those of a monotonic clock.
+ * Rate-limits DNS queries with one token bucket per container. Excess queries are delayed rather than
+ * dropped, because a dropped query makes the client wait for the resolver's timeout, which is five seconds in
+ * glibc. Costs are measured in plain queries, and times are on a monotonic clock.
  */
 export class QueryPacer {
-  /** Time at which each bucket is full again, milliseconds. Full ones are removed once a second. */
+  /**
+   * For each container, the time at which the bucket will be full again, in milliseconds. Full buckets are
+   * removed once a second.
+   */
   readonly #fullAtMs = new Map<string, number>();
   #sweptMs = 0;
 
-  /** Charges a query, and returns how many milliseconds it must wait. Returns undefined, and charges nothing, if it must be dropped. */
+  /**
+   * Charges a query to the container's bucket, and returns the query's delay in milliseconds. Returns
+   * undefined, and charges nothing, if the query must be dropped.
+   */
   admit(container: string, query: { cost: number; nowMs: number }): number | undefined {
     const { cost, nowMs } = query;
     const dueMs = (this.#fullAtMs.get(container) ?? nowMs) + refillMs(cost - MAX_QUERY_BURST);
@@ -25,7 +38,7 @@ export class QueryPacer {
     return dueMs <= nowMs ? 0 : Math.ceil(dueMs / STEP_MS) * STEP_MS - nowMs;
   }
 
-  /** Charges work that is done already, for which later queries wait. */
+  /** Charges the cost of work that is already done, which delays the container's later queries. */
   charge(container: string, { cost, nowMs }: { cost: number; nowMs: number }): void {
     if (nowMs - this.#sweptMs >= 1_000) {
       this.#sweptMs = nowMs;

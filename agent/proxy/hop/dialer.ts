@@ -41,7 +41,7 @@ export class HopDialer {
       await untilAborted(proveMembership(secure, { own: members.own, server: node }), signal);
       return { conn, peer: { node, cert } };
     } catch (error) {
-      this.closer.end(conn); // the handshake may be pending
+      this.closer.end(conn); // the TLS handshake may still be pending
       throw error;
     }
   }

@@ -1,6 +1,7 @@
 /**
- * The handshake between two proxies. TLS has authenticated the server. Deno's listener verifies no client certificates, so the client
- * signs a challenge with the key of its certificate instead. See "Forwarded requests" in docs/development/protocols.md.
+ * The handshake between the proxies of two nodes. TLS has already authenticated the server. Deno's listener
+ * cannot verify client certificates, so the client instead signs a challenge with the certificate's private
+ * key. See "Forwarded requests" in docs/development/protocols.md.
  */
 
 import { nodeModule } from "../../../runtime/deno/modules.ts";
@@ -10,7 +11,7 @@ import { HOP_ALPN } from "./protocol.ts";
 
 const NONCE_BYTES = 32;
 
-/** Thrown if another node does not take this one for a member. */
+/** Thrown if another node does not accept this node as a cluster member. */
 export class MembershipRefused extends Error {
   override readonly name = "MembershipRefused";
 }
@@ -23,7 +24,10 @@ export interface HopPeer {
 
 type Conn = Pick<Deno.Conn, "read" | "write">;
 
-/** Performs the client's side with the node `server`. Throws {@linkcode MembershipRefused}, or an Error with another reason. */
+/**
+ * Performs the client side of the handshake with the node `server`. Throws {@linkcode MembershipRefused} if
+ * the server rejects this node, and an Error for other failures.
+ */
 export async function proveMembership(
   conn: Conn,
   { own: { node, certificate, keys: [key] = [] }, server }: { own: HopCredentials; server: string },
@@ -39,7 +43,10 @@ export async function proveMembership(
   }
 }
 
-/** Performs the server's side. Returns the client; undefined if it was refused. Throws the errors of the connection. */
+/**
+ * Performs the server side of the handshake. Returns the authenticated client, or undefined if the client was
+ * rejected. Throws on connection errors.
+ */
 export async function admitMember(
   conn: Conn,
   { own: { node: server, keys = [] }, certificateOf }: {
@@ -64,8 +71,9 @@ export async function admitMember(
 }
 
 /**
- * Returns the text that both sides prove. It names the server, so that one cannot relay a proof to another. Its fixed beginning is
- * longer than the 32 bytes that a client chooses of what TLS 1.2 signs with the same key.
+ * Returns the text that both sides of the handshake authenticate. The text names the server, so that a server
+ * cannot replay a client's proof to another server. The fixed prefix is longer than the 32 bytes that a TLS
+ * 1.2 client controls in the data signed with the same key, so a TLS signature cannot serve as a proof.
  */
 function transcriptOf({ client, server, nonces }: { client: string; server: string; nonces: Uint8Array[] }) {
   const purpose = `${HOP_ALPN} proves that a proxy may forward requests`;
@@ -77,11 +85,11 @@ function isSigned(text: string, { cert, signature }: { cert: string; signature: 
   try {
     return verify("sha256", encode(text), new X509Certificate(cert).publicKey, signature);
   } catch {
-    return false; // one of them is malformed
+    return false; // the certificate or the signature is malformed
   }
 }
 
-/** Returns the HMAC of a text; no bytes without a key. */
+/** Returns the HMAC of a text, or an empty array if there is no key. */
 function macOf(key: string | undefined, text: string): Uint8Array {
   if (key === undefined) return new Uint8Array();
   return nodeModule("node:crypto").createHmac("sha256", Uint8Array.fromHex(key)).update(text).digest();
@@ -95,12 +103,12 @@ const newNonce = () => crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
 const encode = (text: string) => new TextEncoder().encode(text);
 const decode = (bytes: Uint8Array) => new TextDecoder().decode(bytes);
 
-/** Writes each field after its length, which is one byte. */
+/** Writes each field with a one-byte length prefix. */
 function writeFields(conn: Conn, fields: readonly Uint8Array[]): Promise<void> {
   return writeAll(conn, Uint8Array.from(fields.flatMap((field) => [field.length, ...field])));
 }
 
-/** Reads a field, and nothing beyond it. */
+/** Reads one length-prefixed field, without reading ahead. */
 async function readField(conn: Conn): Promise<Uint8Array> {
   const [length] = await readExactly(conn, 1);
   return readExactly(conn, length);

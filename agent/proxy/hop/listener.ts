@@ -40,7 +40,10 @@ export interface HopListenerOptions {
   budget: WindowBudget;
 }
 
-/** A node that has proved its membership, and this node's {@linkcode HopSettings.keys} before it did. */
+/**
+ * A node that has proved its membership, with the cluster keys ({@linkcode HopSettings.keys}) that this node
+ * had when the handshake began.
+ */
 interface Member extends HopPeer {
   keys: HopSettings["keys"];
 }
@@ -49,7 +52,7 @@ interface Member extends HopPeer {
 export class HopListener {
   #identity?: HopSettings;
   #accepting: Accepting[] = [];
-  /** Open connections, each with its peer; the peer is undefined before authentication. */
+  /** The open connections, each with the peer node. The peer is undefined until it is authenticated. */
   readonly #connections = new Map<Connection, Member | undefined>();
 
   readonly #openings: UnauthenticatedConnections;
@@ -136,7 +139,8 @@ export class HopListener {
     const opened = this.#openings.add((conn.remoteAddr as Deno.NetAddr).hostname, () => {
       context.counters.hopsRefused++;
       opening.close();
-      // It may still wait for a certificate, and must not keep a member's place meanwhile.
+      // Removes the evicted connection now, because the handshake may still be waiting for a certificate, and
+      // must not occupy a connection slot meanwhile.
       this.#connections.delete(opening);
     });
     const source = new Source(conn, context.buffers);
@@ -153,7 +157,7 @@ export class HopListener {
       this.#connections.set(connection, member);
       opening.done();
       this.#connections.delete(opening);
-      // The keys may have changed or the listener closed in the meantime.
+      // During the handshake, the cluster keys may have changed or the listener may have closed.
       if (this.#accepting.length === 0) connection.drain();
       const running = connection.run();
       this.#endIfInvalid(connection, member);
@@ -201,7 +205,8 @@ export interface HopConnectionOptions {
 }
 
 /**
- * An authenticated connection from another node's proxy. Each of its streams carries HTTP/1.1 requests.
+ * An authenticated connection from another node's proxy. Each stream on the connection carries HTTP/1.1
+ * requests.
  */
 export class HopConnection implements Connection, Watched {
   deadlineMs = Infinity;
@@ -261,8 +266,8 @@ export class HopConnection implements Connection, Watched {
   }
 
   /**
-   * Drains the connection when its idle timeout expires. If a drain's grace period expires, closes the idle streams that the peer
-   * has left open.
+   * Drains the connection when the idle timeout expires. When the grace period of a drain expires, closes the
+   * idle streams that the peer has left open.
    */
   onDeadline(): void {
     if (!this.#isDraining) return this.drain();
@@ -315,7 +320,8 @@ export class HopConnection implements Connection, Watched {
   #take(stream: MuxStream): boolean {
     const { streams, client, context: { counters } } = this.options;
     const occupant = new Occupying(counters);
-    // The first request names the client and the workload.
+    // The slot is charged to the peer node for now, because the real client and the workload are known only
+    // from the first request.
     const place = occupant.place = streams.take({ client: client.hop!.node, workload: "" }, occupant);
     if (place === undefined) {
       counters.hopsRefused++;

@@ -4,12 +4,18 @@ import type { HopPeer } from "./handshake.ts";
 /** Maximum time that a handshake waits for the certificate of a node, which may have just joined, in milliseconds. */
 export const NEW_MEMBER_WAIT_MS = 2_000;
 
-/** What a worker knows about who may forward requests: its own credentials, and the certificates of the members' proxies. */
+/**
+ * The credentials with which a worker authenticates connections between proxies: this node's own credentials,
+ * and the certificates of the other members' proxies.
+ */
 export class HopMembers {
-  /** Absent until the agent has sent them. */
+  /** This node's credentials. Absent until the agent has sent them. */
   own?: HopCredentials;
   #certificates: ReadonlyMap<string, string> = new Map();
-  /** The functions that end each wait for a certificate, with the id of its node. */
+  /**
+   * The handshakes that are waiting for a node's certificate. Maps the function that resumes each handshake
+   * to the node's id.
+   */
   readonly #waiting = new Map<() => void, string>();
 
   set({ members, ...own }: HopCredentials & Pick<HopSettings, "members">): void {
@@ -18,7 +24,9 @@ export class HopMembers {
     for (const [end, node] of this.#waiting) if (this.#certificates.has(node)) end();
   }
 
-  /** Reports whether a peer is still a member, and still has that certificate. */
+  /**
+   * Reports whether a peer is still a member, and still has the certificate with which it was authenticated.
+   */
   has({ node, cert }: HopPeer): boolean {
     return this.#certificates.get(node) === cert;
   }

@@ -15,7 +15,7 @@ export const Flag = { syn: 1, ack: 2, fin: 4, rst: 8 } as const;
 /** GOAWAY reason code for a normal shutdown. */
 export const GOING_AWAY_NORMALLY = 0;
 
-/** Thrown if the peer violated the protocol; its connection is unusable. */
+/** Thrown if the peer violated the yamux protocol, which makes the connection unusable. */
 export class MuxProtocolError extends Error {
   override readonly name = "MuxProtocolError";
 }
@@ -39,7 +39,7 @@ export function writeHeader(
   at: number,
   { type, flags, streamId, length }: FrameHeader,
 ): void {
-  view.setUint16(at, type); // includes version 0
+  view.setUint16(at, type); // the high byte is the protocol version, 0
   view.setUint16(at + 2, flags);
   view.setUint32(at + 4, streamId);
   view.setUint32(at + 8, length);

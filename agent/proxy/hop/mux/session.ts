@@ -17,7 +17,7 @@ import {
 import { MuxStream, SessionLost, type StreamCarrier } from "./stream.ts";
 import { ReceiveWindow, type WindowBudget } from "./windows.ts";
 
-/** Maximum number of concurrent streams per session. Further ones are reset. */
+/** Maximum number of concurrent streams per session. Further streams are reset. */
 export const MAX_STREAMS = 256;
 /**
  * Timeouts that are fractions of the ping timeout `silenceMs`, given as divisors:
@@ -56,7 +56,7 @@ export interface MuxSessionOptions {
 export class MuxSession implements StreamCarrier, Watched {
   deadlineMs = Infinity;
   readonly buffers: BufferPool;
-  /** Whether the peer drains the session (GOAWAY) and accepts no new streams. */
+  /** Whether the peer has sent GOAWAY, and so accepts no new streams. */
   isGoingAway = false;
   /** Whether the peer has acknowledged this side's GOAWAY and will open no more streams. */
   isAcknowledged = false;
@@ -83,7 +83,9 @@ export class MuxSession implements StreamCarrier, Watched {
   #askedAt = 0;
   #pings = 0;
   readonly #timing: { readonly now: () => number; roundTripMs: number };
-  /** Id of the ping that was sent after the GOAWAY frame; its response acknowledges the GOAWAY. */
+  /**
+   * Id of the ping that was sent after the GOAWAY frame. The response to this ping acknowledges the GOAWAY.
+   */
   #goodbye?: number;
 
   constructor(private readonly options: MuxSessionOptions) {
@@ -99,7 +101,7 @@ export class MuxSession implements StreamCarrier, Watched {
     return this.#streams.size;
   }
 
-  /** Whether all frames were written. */
+  /** Whether all buffered frames have been written to the connection. */
   get isQuiet(): boolean {
     return this.#writer.isQuiet;
   }
@@ -271,8 +273,8 @@ export class MuxSession implements StreamCarrier, Watched {
         return;
       case FrameType.goAway:
         this.isGoingAway = true;
-        // Announce the streams that have not sent a frame yet. Otherwise the peer does not know them, and may close the connection
-        // when it receives the response to its ping.
+        // Announces the streams that have not sent a frame yet. Otherwise the peer would not know about these
+        // streams, and could close the connection as soon as the ping after the GOAWAY is answered.
         for (const stream of this.#streams.values()) {
           if (stream.state.flags & Flag.syn) this.#sendOf(stream, FrameType.windowUpdate, 0);
         }
@@ -374,7 +376,7 @@ export class FrameWriter {
   /** `onFailure` is called once with the reason when the connection can no longer send. */
   constructor(private readonly conn: WriteHalf, private readonly onFailure: (error: unknown) => void) {}
 
-  /** Number of data bytes that fit into the next frame; zero or negative if there is no room. */
+  /** Number of data bytes that fit into the next frame. Zero or negative if the send buffer is full. */
   get room(): number {
     return MAX_HELD_BYTES - HEADER_BYTES - this.#filled;
   }
@@ -384,7 +386,7 @@ export class FrameWriter {
     return !this.#isFlushing;
   }
 
-  /** Resolves once the send buffer has room again or the connection has failed. */
+  /** Resolves once the send buffer has free space again or the connection has failed. */
   drained(): Promise<void> {
     this.#drained ??= Promise.withResolvers();
     return this.#drained.promise;

@@ -18,9 +18,12 @@ export class SessionLost extends Deno.errors.ConnectionReset {
 export interface StreamCarrier {
   /** Buffers for received data. */
   readonly buffers: BufferPool;
-  /** Copies data into the send buffer, up to its free space and up to `most` bytes. Returns the number of bytes copied. */
+  /**
+   * Copies as much data into the send buffer as fits, but at most `most` bytes. Returns the number of bytes
+   * copied.
+   */
   sendData(stream: MuxStream, bytes: Uint8Array, most: number): number;
-  /** Resolves once the send buffer may have room for more data. */
+  /** Resolves once the send buffer may have free space for more data. */
   drained(): Promise<void>;
   /**
    * Accounts for data that the reader has consumed, and sends a window update once enough was consumed. `isEmpty`: whether the
@@ -197,8 +200,8 @@ export class MuxStream implements Conn {
   }
 
   /**
-   * Removes the stream from the session once it has ended and all received data was read. Until then, its window counts toward the
-   * budget.
+   * Removes the stream from the session once the stream is closed and all received data was read. Until then,
+   * the stream's window counts toward the budget.
    */
   #letGoWhenOver(): void {
     if (this.#unread.length > 0 || !(this.#failure || this.#isOver)) return;
@@ -277,7 +280,7 @@ export class ByteQueue {
     this.length += bytes.length;
   }
 
-  /** Dequeues as many bytes as fit into the given buffer. Returns their number. */
+  /** Dequeues as many bytes as fit into the given buffer. Returns the number of bytes copied. */
   shift(into: Uint8Array): number {
     let moved = 0;
     while (moved < into.length && this.length > 0) {
