@@ -11,11 +11,14 @@ import { CoverTransitions } from "./transitions.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
-/** Root's consent to the covers of one application. */
+/** Records root's consent to convert host directories to managed directories of one application. */
 export class CoverConsent {
   constructor(private readonly store: CoverStore, private readonly application: string) {}
 
-  /** Returns why a real path cannot be covered; undefined if it can, or is. A missing folder can. */
+  /**
+   * Returns the reason why a host path cannot be converted to a managed directory. Returns undefined if it
+   * can be, or already is one. A missing directory can be converted.
+   */
   async obstacle(path: string): Promise<string | undefined> {
     const overlaps = (other: string) => isWithin(path, other) || isWithin(other, path);
     const other = (await this.store.list()).filter((each) =>
@@ -39,8 +42,9 @@ export class CoverConsent {
   }
 
   /**
-   * Stores the consent for these folders, all or none. With `isAsked`, this node becomes the application's home again. Returns a function
-   * that withdraws the new consents on which the agent has not acted. Throws `precondition`.
+   * Stores the consent for these directories, either for all or for none. With `isAsked`, this node becomes
+   * the application's home node again. Returns a function that withdraws the new consents that the agent has
+   * not acted on yet. Throws `precondition`.
    */
   async give(folders: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;

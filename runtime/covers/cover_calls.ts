@@ -6,7 +6,7 @@ import { RuntimeError } from "../lib/errors.ts";
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
 const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, ENOENT, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 2, 16, 17];
 const [AT_EMPTY_PATH, OPEN_TREE_CLONE, MOVE_BETWEEN_DESCRIPTORS] = [0x1000n, 1n, 0x44n];
-/** mount(2) and mount_setattr(2) have the same values for these. */
+/** Mount flags, which have the same values in mount(2) and mount_setattr(2). */
 const [READ_ONLY, NOSUID_NODEV] = [1n, 6n];
 const PROPAGATIONS = { unbindable: 1n << 17n, private: 1n << 18n, shared: 1n << 20n };
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x4008_6602n, 0x10];
@@ -20,8 +20,9 @@ export interface Entry {
 }
 
 /**
- * The system calls for covers. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
- * the states between them only for an instant. Each throws `failed` or `exhausted`.
+ * The system calls for managed directories. They take opened files, so no symbolic link or rename can
+ * redirect them. They are synchronous, so that intermediate states are visible at a path only for an instant.
+ * Each method throws `failed` or `exhausted`.
  */
 export class CoverCalls {
   /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
@@ -35,7 +36,7 @@ export class CoverCalls {
     );
   }
 
-  /** Mounts one directory at another, with `nosuid,nodev` from the start. */
+  /** Bind-mounts `source` at `target`. The mount has `nosuid,nodev` before it becomes visible. */
   bind(source: ForeignFile, target: ForeignFile): void {
     const { syscallOfMounts } = libc;
     const flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
@@ -78,7 +79,7 @@ export class CoverCalls {
     this.#check("unmount", libc.umount2(cString(mount.path), MNT_DETACH));
   }
 
-  /** Sets or clears the attribute of `chattr +i`, if the file system has it. */
+  /** Sets or clears a directory's immutable attribute (`chattr +i`), if the file system supports it. */
   setImmutable(directory: ForeignFile, isImmutable: boolean): void {
     const { open, ioctl } = libc;
     const flags = new Uint32Array(2);
@@ -91,13 +92,13 @@ export class CoverCalls {
     ioctl(opened.fd, FS_IOC_SETFLAGS, flags);
   }
 
-  /** Opens an entry. If it is missing, creates it as a directory that only root can enter. */
+  /** Opens a directory entry. If the entry is missing, creates it as a directory that only root can enter. */
   openOrCreate({ parent, name }: Entry): ForeignFile {
     this.#check(`create "${name}"`, libc.mkdirat(parent.fd, cString(name), 0o700), EEXIST);
     return parent.open(name);
   }
 
-  /** Renames an entry. That replaces an empty directory. */
+  /** Renames a directory entry. An empty directory at the destination is replaced. */
   rename(from: Entry, to: Entry, { mayBeMissing = false } = {}): void {
     const { renameat } = libc;
     this.#check(
@@ -129,7 +130,10 @@ export class CoverCalls {
     return { fd, [Symbol.dispose]: () => void libc.close(fd) };
   }
 
-  /** Returns false for the error number `tolerated`, and throws for any other. */
+  /**
+   * Checks the result of a system call. Returns true on success and false for the errno `tolerated`, and
+   * throws for any other error.
+   */
   #check(action: string, result: number | bigint, tolerated?: number): boolean {
     if (result >= 0) return true;
     const errno = lastErrno();

@@ -10,47 +10,82 @@ import {
   writeAtomically,
 } from "../lib/files.ts";
 
-/** Beginning of the id of each cover. No id of a container has it. */
+/** Prefix of the id of every managed directory. No container id has this prefix. */
 export const COVER_PREFIX = "cover_";
 
-/** A folder of this machine, and the volume that is to be mounted there. */
+/** A host directory, and the volume that is to be mounted there. */
 export interface VolumeAtPath {
-  /** Absolute, without symbolic links. */
+  /** Absolute host path, without symbolic links. */
   path: string;
   volume: string;
 }
 
-/** Root's consent for one folder, and how far the agent has carried it out. */
+/**
+ * The stored state of one managed directory: root's consent to the conversion, and how far the agent has
+ * carried it out.
+ */
 export interface Cover extends VolumeAtPath {
   id: string;
   application: string;
-  /** When root last asked for this node as the application's home, milliseconds since the epoch. */
+  /**
+   * When root last asked for this node to be the application's home node, in milliseconds since the epoch.
+   */
   askedAtMs: number;
-  /** Whether `checkout` has asked for it. Its volume has the files already, so it waits for no deployment. */
+  /**
+   * Whether `checkout` has requested this managed directory. The volume already has the files, so the mount
+   * does not wait for a deployment.
+   */
   isAsked?: boolean;
-  /** Whether the failing mount has taken the path. */
+  /** Whether the conversion has taken over the path, by mounting the failing mount on it. */
   isTaken?: boolean;
-  /** Inode number of the folder that was copied. Absent if it was missing, and may be created. */
+  /**
+   * Inode number of the directory that was copied into the volume. Absent if the directory was missing and
+   * may be created.
+   */
   inode?: number;
-  /** Path to which the original was renamed, or, before `isTaken`, may have been. */
+  /**
+   * Path to which the old directory was renamed. Until `isTaken` is set, the rename may not have happened
+   * yet.
+   */
   original?: string;
-  /** Whether the original is a file system of its own, which stays below the failing mount. */
+  /**
+   * Whether the old directory is the mount point of a separate file system, which stays mounted below the
+   * failing mount.
+   */
   isMountPoint?: boolean;
-  /** Whether that file system's mount was writable, and was made read-only. */
+  /**
+   * Whether the conversion has made the old directory's file system read-only. Applies only with
+   * `isMountPoint`.
+   */
   isFrozen?: boolean;
-  /** Path of the plain folder that takes the path; set once its release is decided. */
+  /**
+   * Path of the ordinary directory that will replace the managed directory. Set once it is decided to convert
+   * the path back.
+   */
   successor?: string;
-  /** Whether the old directory was searched for late edits before the shells in it were shut out. */
+  /**
+   * Whether the first search for late edits in the old directory is done. That search runs before shells in
+   * the directory lose their access.
+   */
   isSearched?: boolean;
-  /** Present path, if a folder around it was renamed. */
+  /** Current path of the managed directory, if one of its ancestors was renamed. */
   movedTo?: string;
-  /** Examples of the paths that changed in the old directory after its copy. Absent until the inspection is complete. */
+  /**
+   * Examples of paths that changed in the old directory after it was copied. Absent until the inspection is
+   * complete.
+   */
   lateChanges?: string[];
-  /** How many such paths there are. Absent if there are none, or if version 0.4.0 has made the inspection. */
+  /**
+   * Number of files and directories that changed in the old directory after it was copied. Absent if there
+   * are none, or if version 0.4.0 made the inspection.
+   */
   lateEdits?: { files: number; directories: number };
 }
 
-/** The covers of a node: one file for each in its data directory. Only root's own command adds one; see docs/trust.md. */
+/**
+ * Stores the managed directories of a node, as one file each in the data directory. Only a command run by
+ * root adds one; see docs/trust.md.
+ */
 export class CoverStore {
   readonly #dir: string;
 
@@ -58,12 +93,12 @@ export class CoverStore {
     this.#dir = `${dataDir}/covers`;
   }
 
-  /** Returns the id for a path. It differs between the agents of one machine. */
+  /** Returns the id of the managed directory at a path. Different agents on one machine get different ids. */
   idOf(path: string): string {
     return COVER_PREFIX + createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
   }
 
-  /** Returns all covers, ordered by path. */
+  /** Returns all managed directories, ordered by path. */
   async list(): Promise<Cover[]> {
     const ids = (await readdir(this.#dir).catch(ignoreMissing) ?? []).flatMap((name) =>
       /^(\w+)\.json$/.exec(name)?.[1] ?? []
@@ -77,33 +112,44 @@ export class CoverStore {
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** Stores a cover durably, and returns it. The caller holds its lock. */
+  /**
+   * Stores the state of a managed directory durably, and returns it. The caller must hold the directory's
+   * lock.
+   */
   async put(cover: Cover): Promise<Cover> {
     await writeAtomically(`${this.#dir}/${cover.id}.json`, JSON.stringify(cover));
     return cover;
   }
 
-  /** Takes the lock of a cover and changes these fields, unless it has ended. */
+  /**
+   * Locks a managed directory and updates these fields. Does nothing if the directory has been converted back
+   * in the meantime.
+   */
   async update({ id, original }: Cover, fields: Partial<Cover>): Promise<void> {
     using _lock = await this.lock(id);
     const present = await this.get(id);
     if (present?.isTaken && present.original === original) await this.put({ ...present, ...fields });
   }
 
-  /** Forgets a cover. The caller holds its lock. */
+  /** Deletes the stored state of a managed directory. The caller must hold the directory's lock. */
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
     for (const list of Object.values(this.editLists(id))) await removeAll(list);
     await syncDirectory(this.#dir);
   }
 
-  /** Returns the absolute paths of the list of a directory's late edits, and of the result of the first search for them. */
+  /**
+   * Returns the absolute paths of two files: `list` has the late edits of an old directory, and `earlier` has
+   * the result of the first search for them.
+   */
   editLists(id: string): { list: string; earlier: string } {
     const list = resolve(this.#dir, `${id}.edits`);
     return { list, earlier: `${list}.first` };
   }
 
-  /** Keeps other processes from changing a cover or its mounts, until disposal. */
+  /**
+   * Locks a managed directory until disposal, so that other processes cannot change its state or its mounts.
+   */
   async lock(id: string): Promise<Disposable> {
     const file = await this.#openLock(id);
     await file.lock(true);
@@ -123,7 +169,7 @@ export class CoverStore {
   }
 }
 
-/** Returns the path at which a cover is now. */
+/** Returns the current path of a managed directory. */
 export function locationOf({ path, movedTo }: Cover): string {
   return movedTo ?? path;
 }

@@ -10,15 +10,19 @@ import { DISK_ENTRIES } from "../volumes/names.ts";
 
 interface Inspecting {
   mounts: CoverMounts;
-  /** The original if it is a mount point, and so has no path any more. */
+  /**
+   * The opened old directory, if it is a mount point. The managed directory hides that mount, so it can no
+   * longer be reached by a path.
+   */
   below?: ForeignFile;
   log: Log;
   signal: AbortSignal;
 }
 
 /**
- * Ends the use of a newly covered folder's original: shuts out the shells in it, and lists its late edits. That visits
- * all files, so it follows the live mount, for which other applications may wait. Repeat it until the cover has `lateChanges`.
+ * Inspects the old directory of a new managed directory: lists the late edits, and blocks access for shells
+ * that are still inside. This visits all files, so it runs after the live mount is set up, which other
+ * applications may be waiting for. Call it repeatedly until `lateChanges` is stored.
  */
 export async function inspectOriginal(id: string, inspecting: Inspecting): Promise<void> {
   const { mounts: { store, volumes }, below, log, signal } = inspecting;
@@ -36,12 +40,13 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
   if (!cover.isSearched) {
     using before = open();
     await listEdits(before, { ...search, list: earlier });
-    // From now on, ctimes no longer tell the user's changes from ours.
+    // Never repeat this search. The next step changes ctimes, which then no longer distinguish the user's
+    // changes from ours.
     await store.update(cover, { isSearched: true });
   }
   if (original !== undefined) {
     using _lock = await store.lock(id);
-    if (!await exists(original)) return; // it is back at its path
+    if (!await exists(original)) return; // the old directory was moved back to its path
     await shutOutShells(original).catch((error) =>
       log.warn("cannot block access to the old directory that a managed directory has replaced", {
         path,
@@ -53,7 +58,7 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
   using after = open();
   await listEdits(after, { ...search, list, earlier, ignoresRenames: true });
   const { examples, ...counts } = await summarizeEdits(list);
-  // An empty directory, such as the one that `checkout` creates, has nothing that the volume could lack.
+  // An empty old directory, such as one that `checkout` created, contains nothing that the volume could lack.
   const isEdited = examples.length > 0 && !await isEmptyDirectory(after.path);
   await store.update(cover, isEdited ? { lateChanges: examples, lateEdits: counts } : { lateChanges: [] });
   await removeAll(earlier);

@@ -1,6 +1,7 @@
 /**
- * Finds late edits: changes that programs on the host made in a directory after its last copy, and before the volume was mounted there.
- * They stay in the old directory. They are never copied into the volume, because a service may be writing to it by then.
+ * Finds late edits: changes that programs on the host made in a directory after it was last copied, and
+ * before the volume was mounted there. Late edits stay in the old directory. They are never copied into the
+ * volume, because a service may be writing to the volume by then.
  */
 
 import { createReadStream } from "node:fs";
@@ -14,12 +15,16 @@ import type { VolumeStore } from "../volumes/mod.ts";
 
 /** Number of paths that a warning gives as examples. */
 const EXAMPLES = 3;
-/** Maximum length of an example, in characters. Longer ones would push the advice out of the warning. */
+/**
+ * Maximum length of an example path in the warning about late edits, in characters. Longer paths would push
+ * the advice out of the warning.
+ */
 const MAX_EXAMPLE_LENGTH = 80;
 
 /**
- * Searches the directory $0, and writes the sorted union of the results and the file $2 to the file $1. $3 is a directory for temporary
- * files, and the other arguments are an expression of find. Control characters become "?", so that the list is safe to print.
+ * Shell script that searches the directory $0, merges the results with the file $2, and writes the sorted
+ * list to the file $1. $3 is a directory for temporary files, and the other arguments are a find expression.
+ * Control characters become "?", so that the list is safe to print.
  */
 const SEARCH = /* sh */ `list=$1 earlier=$2 temporary=$3; shift 3; export LC_ALL=C
 cd -P "$0" && find . "$@" '(' -type d -printf '%p/\\0' -o -print0 ')' | tr '\\1-\\37\\177\\0' '[?*32]\\n' |
@@ -40,18 +45,24 @@ export async function lastPassMs(target: Target): Promise<number | undefined> {
   return (await Deno.stat(markerOf(target)).catch(ignoreMissing))?.mtime?.getTime();
 }
 
-/** Forgets the last pass, so that its time is not applied to another directory at which the volume is mounted later. */
+/**
+ * Deletes the time of the last copy pass, so that it is not applied to another directory at which the volume
+ * is mounted later.
+ */
 export async function forgetLastPass(target: Target): Promise<void> {
   await Deno.remove(markerOf(target)).catch(ignoreMissing);
 }
 
 export interface EditSearch {
   sinceMs: number;
-  /** Absolute path of the file that gets the result. */
+  /** Absolute path of the file to which the list of changed paths is written. */
   list: string;
-  /** Absolute path of an earlier list, whose paths are included. */
+  /** Absolute path of an earlier list of changed paths, which is merged into the result. */
   earlier?: string;
-  /** Whether only new content counts. That is always so for the searched directory itself. */
+  /**
+   * Whether to list only paths with a new modification time, and ignore renames and attribute changes. This
+   * always applies to the searched directory itself.
+   */
   ignoresRenames?: boolean;
   /** Names at the top of the directory that are not searched. */
   skipped: readonly string[];
@@ -99,7 +110,10 @@ export async function summarizeEdits(
   return { files: files.count, directories: directories.count, examples };
 }
 
-/** Returns the path of a file beside the volume's data. Its time comes from the same coarse clock as the times of other files. */
+/**
+ * Returns the path of the marker file whose modification time is the start of the last copy pass. A file is
+ * used so that the time comes from the same coarse clock as the times of other files.
+ */
 function markerOf({ store, volume }: Target): string {
   return `${store.path(volume)}/last-pass-began`;
 }

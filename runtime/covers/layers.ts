@@ -1,4 +1,7 @@
-/** Finds the mounts of covers by the type of their failing mount, `fuse.ID`. Their paths change when a folder around them is renamed. */
+/**
+ * Finds the mounts of managed directories in the mount table, by the type of the failing mount, `fuse.ID`.
+ * The path is no reliable key, because it changes when an ancestor directory is renamed.
+ */
 
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
@@ -16,10 +19,16 @@ import {
 } from "../volumes/mount_table.ts";
 
 const PROBE_TIMEOUT_MS = 30_000;
-/** Maximum size of the mount table, bytes. The line of each container lists all layers of its image. */
+/**
+ * Maximum size of the mount table, in bytes. It is large because each container's line lists all layers of
+ * the image.
+ */
 const MAX_MOUNT_TABLE_BYTES = 64 << 20;
 
-/** Returns the failing mount of a cover, and the mount that covers it, as far as they exist and no later mount hides them. */
+/**
+ * Returns the failing mount of a managed directory, and the live mount on top of it. Each is absent if it
+ * does not exist, or if a later mount hides it.
+ */
 export function mountsOfCover(
   cover: Cover,
   table = readMountTable(),
@@ -28,13 +37,16 @@ export function mountsOfCover(
   return all.find(({ path }) => path === locationOf(cover)) ?? all.at(0) ?? {};
 }
 
-/** Returns the live mounts of a cover that no later mount hides. */
+/** Returns the live mounts of a managed directory, except for any that a later mount hides. */
 export function coversOf({ id }: Cover): HostMount[] {
   const table = readMountTable();
   return liveMountsIn(table, id).filter((live) => !isHidden(live, table));
 }
 
-/** Reports whether a path is the mount point of a file system of the user's, whether or not a cover lies on that. */
+/**
+ * Returns whether the user has mounted a file system at a path, even if a managed directory is mounted on top
+ * of it.
+ */
 export function hasDiskAt(path: string): boolean {
   const table = readMountTable();
   const id = mountedCovers(table).find((each) => each.path === path)?.failing.parentId;
@@ -43,7 +55,10 @@ export function hasDiskAt(path: string): boolean {
   );
 }
 
-/** Reports whether a path leads to a mount of a cover. It does not after a folder around it was renamed, or mounted over. */
+/**
+ * Returns whether a path leads to a mount of the managed directory. This is no longer so after an ancestor
+ * directory was renamed, or mounted over.
+ */
 export function leadsTo(path: string, cover: Cover): boolean {
   try {
     using opened = openRoot(path);
@@ -55,7 +70,10 @@ export function leadsTo(path: string, cover: Cover): boolean {
   }
 }
 
-/** Returns the live mounts of a cover, or of all. A bind mount of a folder around a cover has a copy of its mounts. */
+/**
+ * Returns the live mounts of one managed directory, or by default of all. There can be several, because a
+ * bind mount of an ancestor directory copies the mounts.
+ */
 export function liveMountsIn(table: readonly HostMount[], coverId = COVER_PREFIX): HostMount[] {
   const failing = new Set(
     table.filter(isFailingMount).filter(({ type }) => type.startsWith(`fuse.${coverId}`)).map(({ id }) => id),
@@ -63,7 +81,10 @@ export function liveMountsIn(table: readonly HostMount[], coverId = COVER_PREFIX
   return table.filter((mount) => failing.has(mount.parentId) && mayBeLive(mount));
 }
 
-/** Reports whether a live mount is unbindable also in a new mount namespace, where a container runtime binds. Some kernels drop the flag there. */
+/**
+ * Returns whether a live mount stays unbindable in a new mount namespace, which is where a container runtime
+ * creates its bind mounts. Some kernels drop the flag in a new namespace.
+ */
 export async function barsContainers(cover: Cover): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];
   const { stdout } = await runCommand({
@@ -75,7 +96,10 @@ export async function barsContainers(cover: Cover): Promise<boolean> {
   return mountsOfCover(cover, parseMountTable(stdout)).live?.isUnbindable === true;
 }
 
-/** Opens the root of exactly this mount, without a request to its file system. Throws if its path leads elsewhere by now. */
+/**
+ * Opens the root of exactly this mount, without sending a request to the file system. Throws if the mount's
+ * path now leads to a different mount.
+ */
 export function openMount({ id, path }: HostMount): ForeignFile {
   const opened = openWithoutLinks(path);
   if (mountId(opened.fd) === id) return opened;

@@ -1,8 +1,14 @@
 /**
- * Covered folders: a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder, a mount on
- * which every access fails, and, while this node has the volume, the live mount with the live files. {@linkcode CoverMounts} changes them,
- * cover_store.ts has root's consent, transitions.ts exchanges them with a plain folder, and plain_copy.ts fills that.
- * agent/storage/covers decides when to cover.
+ * Managed directories: host directories whose files were moved into a volume, which is then mounted at the
+ * same path. Such a path has three layers:
+ *
+ * - an empty, immutable directory;
+ * - the failing mount, on which every access fails;
+ * - the live mount with the actual files, while this node has the volume.
+ *
+ * The class in this file changes these layers. The other files store root's consent, convert between ordinary
+ * and managed directories (`transitions.ts`), and copy the files back to an ordinary directory
+ * (`plain_copy.ts`). The agent's storage subsystem decides when to convert and mount.
  */
 
 import { existsSync, readdirSync } from "node:fs";
@@ -20,10 +26,13 @@ import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "./cover_s
 import { programsIn, remainingWriters } from "./programs.ts";
 import { UNMAPPED_ID } from "../userns/id_ranges.ts";
 
-/** How long the programs of the machine may take to close their files. */
+/** How long to wait for programs on the host to close their files, and how often to check. */
 const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
-/** The mounts of this machine's covers. No method follows a symbolic link, in the path or in the volume. */
+/**
+ * Manages the mounts of this machine's managed directories. No method follows a symbolic link, either in the
+ * path or in the volume.
+ */
 export class CoverMounts {
   readonly calls = new CoverCalls();
   readonly volumes: VolumeStore;
@@ -35,8 +44,9 @@ export class CoverMounts {
   }
 
   /**
-   * Sets up the failing mount of a cover that was taken, unless its path leads there. Throws `precondition` without its bare folder: a new
-   * one would be hidden by a disk that is mounted later.
+   * Sets up the failing mount of a managed directory, unless it is already there. Throws `precondition` if
+   * the underlying directory is missing. That directory is not created, because a disk that is mounted later
+   * would hide it.
    */
   block(cover: Cover): void {
     if (mountsOfCover(cover).failing !== undefined) return;
@@ -52,12 +62,16 @@ export class CoverMounts {
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
-    // The live mount then comes and goes in the namespaces of services too.
+    // Make the mount shared, so that mounting and unmounting the live mount also propagates to the namespaces
+    // of services.
     using failing = parent.open(basename(path));
     this.calls.setPropagation(failing, "shared");
   }
 
-  /** Opens the file system below a cover that is a mount point. The path fails until it is covered again. */
+  /**
+   * Opens the file system that lies below a managed directory, if the path was a mount point. Afterwards,
+   * access to the path fails until the live mount is restored.
+   */
   openBelow(cover: Cover): ForeignFile {
     this.unblock(cover);
     try {
@@ -67,7 +81,10 @@ export class CoverMounts {
     }
   }
 
-  /** Makes the result of {@linkcode openBelow} read-only, since the root of a file system cannot be deleted under a shell. Stores that. */
+  /**
+   * Makes the file system from {@linkcode openBelow} read-only, and stores that it did so. This is the only
+   * way to stop a shell from writing there, because the root of a file system cannot be deleted.
+   */
   async freeze(cover: Cover, below: ForeignFile): Promise<Cover> {
     const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
     if (mount?.path !== locationOf(cover) || mount.options[0] !== "rw") return cover;
@@ -81,13 +98,19 @@ export class CoverMounts {
     if (cover.isFrozen && hasDiskAt(locationOf(cover))) this.calls.makeWritable(below);
   }
 
-  /** Removes all mounts of a cover. The caller replaces the bare folder at once. */
+  /**
+   * Removes all mounts of a managed directory. The caller must replace the underlying empty directory at
+   * once.
+   */
   unblock(cover: Cover): void {
     this.uncover(cover);
     for (let failing; (failing = mountsOfCover(cover).failing);) this.#detach(failing);
   }
 
-  /** Opens the files of a cover in its volume. Throws if they are missing, or their image is not mounted. */
+  /**
+   * Opens the files of a managed directory through its volume. Throws if the files are missing, or if the
+   * volume's disk image is not mounted.
+   */
   async openFiles(cover: VolumeAtPath): Promise<ForeignFile> {
     const { volume } = cover;
     const isImage = (await this.volumes.get(volume))?.isMirrored;
@@ -107,14 +130,17 @@ export class CoverMounts {
     this.calls.bind(files, failing);
   }
 
-  /** Forbids or allows bind mounts of a live mount, and of the folders in it. */
+  /** Forbids or allows bind mounts of a live mount and of its subdirectories. */
   setUnbindable(live: HostMount, isUnbindable: boolean): void {
     if (live.isUnbindable === isUnbindable) return;
     using opened = openMount(live);
     this.calls.setPropagation(opened, isUnbindable ? "unbindable" : "private");
   }
 
-  /** Lets the path fail. Files that are open stay usable; without such, a shell in the folder can no longer write. */
+  /**
+   * Removes the live mounts of a managed directory, so that access to the path fails. Open files stay usable.
+   * If no file is open for writing, a shell in the directory can no longer write either.
+   */
   uncover(cover: Cover): void {
     for (let live; (live = coversOf(cover).at(0));) {
       using opened = openMount(live);
@@ -124,8 +150,9 @@ export class CoverMounts {
   }
 
   /**
-   * Lets the path fail, and makes sure that no program of the machine can write to its files any more, as the last pass of a copy needs.
-   * Throws `precondition` with the programs that keep files open for writing.
+   * Removes the live mounts of a managed directory, and ensures that no program on the host can still write
+   * to its files, as the final pass of a copy requires. Throws `precondition` with the programs that have
+   * files open for writing.
    */
   async seal(cover: Cover, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
@@ -139,7 +166,7 @@ export class CoverMounts {
       await stopContainers?.();
       using files = await this.openFiles(cover).catch(ignoreAbsentFiles);
       const writers = await remainingWriters(cover.id, files);
-      // These covers are hidden by later mounts.
+      // Also check the remaining live mounts, which could not be removed because later mounts hide them.
       for (const { path } of liveMountsIn(readMountTable(), cover.id)) {
         writers.push(...await programsIn(path, { isWriting: true }));
       }
@@ -148,8 +175,9 @@ export class CoverMounts {
   }
 
   /**
-   * Opens a folder of root to which the entries of `parent` can be renamed. It is as far from them as their file system allows, where
-   * Git, builds and backups of the project do not find it.
+   * Opens the root-owned directory that keeps old directories, on the same file system as `parent` so that
+   * entries can be renamed into it. The directory is as far from `parent` as possible, so that Git, builds
+   * and backups of the project do not find it.
    */
   async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path);
@@ -177,14 +205,15 @@ export class CoverMounts {
   }
 }
 
-/** Reports whether a folder is empty. */
+/** Returns whether a directory is empty. */
 export function isBare({ path }: ForeignFile): boolean {
   return readdirSync(path).length === 0;
 }
 
 /**
- * Gives a new folder of root an owner that no user namespace knows. The root of a workload that mounts a folder around it can then neither
- * enter, rename nor take it. Returns false if others may have access to it, or to something in it.
+ * Gives a new, root-owned directory an owner that is not mapped in any user namespace. Root in a workload
+ * that mounts an ancestor directory can then neither enter, rename nor chown it. Returns false if other users
+ * may have access to the directory or its content.
  */
 function closeToWorkloads({ path }: ForeignFile): boolean {
   const isPrivateTo = (owner: number) => {
@@ -198,20 +227,20 @@ function closeToWorkloads({ path }: ForeignFile): boolean {
   return false;
 }
 
-/** Error for a cover whose files this node certainly does not have at their path in the volume. */
+/** Error for a managed directory whose files are definitely not present in the volume on this node. */
 class AbsentFiles extends RuntimeError {
   constructor(cover: VolumeAtPath, reason: string) {
     super("precondition", refusal(cover, reason).message);
   }
 }
 
-/** Throws every error that leaves open whether the files are there. */
+/** Ignores errors that mean the files are definitely absent, and rethrows all others. */
 function ignoreAbsentFiles(error: unknown): undefined {
   const isAbsent = error instanceof AbsentFiles || (error instanceof PathError && error.code === "not-found");
   if (!isAbsent) throw error;
 }
 
-/** Returns why a path cannot be covered. */
+/** Returns the error for a managed directory that cannot be mounted. */
 export function refusal({ path }: VolumeAtPath, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot mount the managed directory "${path}": ${reason}`);
 }

@@ -1,6 +1,7 @@
 /**
- * Old directories: what was at a path before it became a managed directory. `CoverTransitions.take` renames it to
- * `.hypercore-originals/ID-TIME/NAME`, where it outlives the managed directory.
+ * Finds and deletes old directories. An old directory is what was at a path before it became a managed
+ * directory. The conversion renames it to `.hypercore-originals/ID-TIME/NAME`, where it outlives the managed
+ * directory.
  *
  * @module
  */
@@ -15,8 +16,9 @@ import type { CoverStore } from "./cover_store.ts";
 import { programsIn } from "./programs.ts";
 
 /**
- * Returns the old directories of an application on this machine: those of its present managed directories, and those that earlier
- * conversions of the `convertedPaths` have left. Omits any that a conversion in progress may still have to put back.
+ * Returns an application's old directories on this machine. These come from the current managed directories,
+ * and from earlier conversions of `convertedPaths`. Omits any old directory that a conversion in progress may
+ * still have to put back.
  */
 export async function findOldDirectories(
   application: string,
@@ -28,12 +30,15 @@ export async function findOldDirectories(
   const found = new Set([...own.flatMap(({ original }) => original ?? []), ...earlier.flat()]);
   for (const { original = "" } of covers.filter((cover) => !own.includes(cover))) found.delete(original);
   const existing: string[] = [];
-  // An interrupted deletion can leave only the directory around it.
+  // Test for the parent directory, because an interrupted deletion can leave only the parent.
   for (const path of found) if (await exists(dirname(path))) existing.push(path);
   return existing.sort();
 }
 
-/** Deletes a result of {@linkcode findOldDirectories}. Throws `precondition` if it is in use, or contains a mount. */
+/**
+ * Deletes an old directory that {@linkcode findOldDirectories} has returned. Throws `precondition` if it is
+ * in use, or contains a mount.
+ */
 export async function deleteOldDirectory(path: string): Promise<void> {
   const refuse = (reason: string) => new RuntimeError("precondition", `Cannot delete "${path}": ${reason}`);
   const wrapper = dirname(path);
@@ -47,7 +52,7 @@ export async function deleteOldDirectory(path: string): Promise<void> {
   await syncDirectory(originals.path);
 }
 
-/** Looks for the old directories of a path in each place that `CoverMounts.openOriginals` can choose. */
+/** Searches for the old directories of a path, in every place where a conversion may have put them. */
 async function search(path: string, store: CoverStore): Promise<string[]> {
   const parent = dirname(path);
   const name = store.idOf(path).slice(-6);

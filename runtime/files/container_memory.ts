@@ -1,4 +1,7 @@
-/** Charges what the node writes into a container to that container's memory, as the files in its tmpfs mounts must be. */
+/**
+ * Charges the files that the agent writes into a container to that container's memory cgroup. This is
+ * necessary for files in a tmpfs, which use memory.
+ */
 
 import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
@@ -6,12 +9,15 @@ import { readIfThere } from "../container/lost_processes.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
-/** Type of a tmpfs in statfs(2). */
+/** Magic number by which statfs(2) identifies a tmpfs. */
 const TMPFS_MAGIC = 0x01021994;
-/** Memory that an upload leaves for the programs that write it, bytes. */
+/** Memory that an upload into a tmpfs must leave free for the programs that write the file, in bytes. */
 const WRITER_BYTES = 2 << 20;
 
-/** Returns the directory of a process's memory cgroup; undefined if this machine shows none. Throws if the process has ended. */
+/**
+ * Returns the directory of a process's memory cgroup, or undefined if this machine has none. Throws if the
+ * process has exited.
+ */
 export async function memoryCgroupOf(pid: number): Promise<string | undefined> {
   const groups = await Deno.readTextFile(`/proc/${pid}/cgroup`);
   const inVersion1 = /^\d+:memory:(.+)$/m.exec(groups)?.[1];
@@ -19,7 +25,10 @@ export async function memoryCgroupOf(pid: number): Promise<string | undefined> {
   return existsSync(`${dir}/cgroup.procs`) ? dir : undefined;
 }
 
-/** Throws `exhausted` if a directory is in memory, and a new file in it would make the kernel kill a process of the cgroup. */
+/**
+ * Throws `exhausted` if a directory is on a tmpfs, and a new file of `sizeBytes` would exceed the cgroup's
+ * memory limit and make the kernel kill a process.
+ */
 export async function requireRoom(
   directory: string,
   { cgroup, sizeBytes }: { cgroup: string; sizeBytes: number },
@@ -28,14 +37,15 @@ export async function requireRoom(
   const [limit2, limit1, stat] = await Promise.all(
     ["max", "limit_in_bytes", "stat"].map((name) => readIfThere(`${cgroup}/memory.${name}`)),
   );
-  // The kernel can free the rest, which is cache. Each version of cgroups has two of these names.
+  // Count only anonymous and shared memory. The rest is cache, which the kernel can free. The counters have
+  // different names in cgroup v1 and v2.
   const held = stat.matchAll(limit2 ? /^(?:anon|shmem) (\d+)$/gm : /^total_(?:rss|shmem) (\d+)$/gm);
-  // Without a limit, this is not a number.
+  // Without a memory limit, the result is NaN, so the comparison below is false.
   const roomBytes = held.reduce((room, [, bytes]) => room - Number(bytes), parseInt(limit2 || limit1)) -
     WRITER_BYTES;
   if (sizeBytes > roomBytes) {
     const roomMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
-    // Begins with the kernel's words for a full tmpfs, by which `isDiskFull` knows it.
+    // The message begins with the kernel's text for a full tmpfs, so that `isDiskFull` recognizes it.
     const reason = `No space left on device: its directory is in memory, of which ${roomMiB} MiB are left`;
     throw new RuntimeError("exhausted", `${reason}; use another directory, or raise the memory limit`);
   }

@@ -5,21 +5,27 @@ import type { ContainerRoot } from "./file_access.ts";
 import { openRoot, PathError } from "./foreign_trees.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
-/** Where the files are put together: a directory that each machine has, and that contains none of them. */
+/**
+ * Mount point at which a stopped container's files are assembled. /sys exists on every machine, and contains
+ * none of these files.
+ */
 const STAGE = "/sys";
 const READ_ONLY = "ro,nosuid,nodev,noexec";
 const MOUNT_TIMEOUT_MS = 60_000;
 
-/** What a container's files consist of. */
+/** The snapshot and mounts that make up a container's file tree. */
 interface Parts {
   snapshot: readonly SnapshotMount[];
-  /** Volumes and folders of the node, outer ones first. Containers can change `subpath`, but not `base`. */
+  /**
+   * Volumes and host directories, with outer mounts first. Containers can modify the components of `subpath`,
+   * but not of `base`.
+   */
   mounts: readonly { base: string; subpath: string; destination: string }[];
 }
 
 /**
- * Opens the files of a container without a process, for reading. They are mounted in a namespace of their own, which ends on disposal or
- * with the agent. Throws an Error with the reason.
+ * Opens the files of a stopped container for reading. The files are mounted in a private mount namespace,
+ * which is destroyed on disposal or when the agent exits. Throws an Error with the reason.
  */
 export async function openEndedRoot(
   { snapshot, mounts }: Parts,
@@ -37,16 +43,19 @@ export async function openEndedRoot(
       using target = root.openInRoot(each.destination);
       await mount(pid, ["--rbind", source.path, target.path]);
     } catch (error) {
-      // The mount point was in memory, such as below /dev.
+      // Skip a mount whose mount point is missing, because it was in a tmpfs such as /dev.
       if (!(error instanceof PathError && error.code === "not-found")) throw error;
     }
   }
-  // From there, `..` leads nowhere else.
+  // Move the tree to /, so that `..` cannot lead out of it.
   await mount(pid, ["--move", STAGE, "/"]);
   return hostRoot((path) => root.openInRoot(path), { opened: stack.move() });
 }
 
-/** Starts a process in a new mount namespace, and returns its pid. It ends with `stack`, or when its input is closed. */
+/**
+ * Starts a process that keeps a new mount namespace alive, and returns its pid. The process exits when
+ * `stack` is disposed, or when its stdin is closed.
+ */
 async function holdNamespace(stack: DisposableStack): Promise<number> {
   const child = new Deno.Command("unshare", {
     args: ["--mount", "--", "sh", "-c", "echo ready; exec cat >/dev/null"],
@@ -57,18 +66,21 @@ async function holdNamespace(stack: DisposableStack): Promise<number> {
   }).spawn();
   stack.defer(() => {
     killChild(child);
-    child.stdin.abort().catch(() => {}); // the process has ended
+    child.stdin.abort().catch(() => {}); // the process has exited
   });
   if (await new Response(child.stdout).text() === "") throw new Error("no mount namespace can be created");
   return child.pid;
 }
 
-/** Mounts all layers as lower ones, so that the container can restart meanwhile. */
+/**
+ * Mounts all layers of a snapshot as read-only lower layers, so that the container can restart while they are
+ * mounted.
+ */
 async function mountLayers(pid: number, snapshot: readonly SnapshotMount[]): Promise<void> {
   const layers = snapshotLayers(snapshot);
   if (layers === undefined) throw new Error("containerd's snapshotter does not store layers as directories");
   if (layers.length === 1) return await mount(pid, ["--bind", "-o", READ_ONLY, layers[0], STAGE]);
-  // Relative paths, because all options must fit into a page of memory.
+  // Use relative paths, because all mount options must fit into one page of memory.
   const directory = layers.at(-1)!;
   const lower = `lowerdir=${layers.map((layer) => relative(directory, layer) || ".").join(":")}`;
   const others = snapshot[0].options.filter((option) => !/^(lower|upper|work)dir=/.test(option));
@@ -76,7 +88,10 @@ async function mountLayers(pid: number, snapshot: readonly SnapshotMount[]): Pro
   await mount(pid, ["-t", "overlay", "-o", options, "overlay", STAGE], { directory });
 }
 
-/** Runs mount(8) in the namespace of a process. Only the kernel resolves the paths. */
+/**
+ * Runs mount(8) in the mount namespace of a process. The paths are not canonicalized, so only the kernel
+ * resolves them.
+ */
 async function mount(pid: number, args: readonly string[], { directory = "/" } = {}): Promise<void> {
   const { code, stderr } = await runCommand({
     program: "nsenter",
@@ -84,8 +99,8 @@ async function mount(pid: number, args: readonly string[], { directory = "/" } =
       ...[`--mount=/proc/${pid}/ns/mnt`, "--", "env", `--chdir=${directory}`],
       ...["mount", "--no-mtab", "--no-canonicalize", ...args],
     ],
-    // With the newer system calls, which util-linux uses since 2.39, the target cannot be a link in /proc, and the list of layers
-    // is limited to 255 bytes.
+    // Force mount(2). With the newer system calls, which util-linux uses since 2.39, the target cannot be a
+    // link in /proc, and the list of layers is limited to 255 bytes.
     env: { LIBMOUNT_FORCE_MOUNT2: "always" },
     timeoutMs: MOUNT_TIMEOUT_MS,
   });

@@ -1,8 +1,9 @@
 /**
- * The agent's one way into directory trees whose content somebody else chooses: the files of a container or an image, a volume, an allowed
- * folder, or the file system that another node has written to a mirror. A path into such a tree could lead anywhere on the node through
- * its symbolic links. So code that works there takes a {@linkcode ForeignFile}, which cannot be made from a string. Programs that walk a
- * whole tree run in `runtime/volumes/sandbox.ts` instead.
+ * The only way in which the agent accesses untrusted directory trees: the files of a container or an image, a
+ * volume, an allowed host directory, or a file system that another node has written to a mirror. A path into
+ * such a tree could lead anywhere on the host through symbolic links. Code that works in such a tree
+ * therefore takes a {@linkcode ForeignFile}, which cannot be constructed from a string. Programs that walk a
+ * whole tree run in the sandbox of `runtime/volumes/sandbox.ts` instead.
  *
  * @module
  */
@@ -56,47 +57,60 @@ export class PathError extends RuntimeError {
   }
 }
 
-/** Opens the root of a tree. Links in `ownPath` are followed, so only the node's root may be able to change it. Throws {@linkcode PathError}. */
+/**
+ * Opens the root of an untrusted tree. Symbolic links in `ownPath` are followed, so only the host's root user
+ * may be able to modify that path. Throws {@linkcode PathError}.
+ */
 export function openRoot(ownPath: string): ForeignFile {
   return openAt({ directory: AT_FDCWD, path: ownPath, resolve: 0n });
 }
 
-/** Opens an absolute path of the node that has no symbolic link. Throws {@linkcode PathError}. */
+/** Opens an absolute host path. Throws {@linkcode PathError}, also if the path contains a symbolic link. */
 export function openWithoutLinks(path: string): ForeignFile {
   return openAt({ directory: AT_FDCWD, path, resolve: RESOLVE_NO_SYMLINKS });
 }
 
 /**
- * A file or directory in a foreign tree, held by a descriptor that cannot read it (`O_PATH`). Disposal closes that. Each path is resolved by
- * a single system call, so concurrent changes of the tree cannot redirect it.
+ * A file or directory in an untrusted tree, referenced by an `O_PATH` descriptor, which cannot read it.
+ * Disposal closes the descriptor. Each path is resolved by a single system call, so concurrent changes of the
+ * tree cannot redirect it.
  *
- * Methods that open a path throw {@linkcode PathError}. Those that take the `name` of an entry of this directory never follow it, and throw
- * `invalid` if it is a path.
+ * Methods that open a path throw {@linkcode PathError}. Methods that take the `name` of a directory entry
+ * never follow a symbolic link, and throw `invalid` if the name is a path.
  */
 class ForeignFile implements Disposable {
   constructor(readonly fd: number) {}
 
-  /** Path under which this process and its children reach exactly this file until the disposal. Append nothing to it. */
+  /**
+   * Path in /proc at which this process and its children can access exactly this file until disposal. Do not
+   * append further components to the path.
+   */
   get path(): string {
     return `/proc/${Deno.pid}/fd/${this.fd}`;
   }
 
-  /** Opens a relative path beneath this directory that has no symbolic link. As bytes, it need not be UTF-8. */
+  /**
+   * Opens a relative path beneath this directory, and rejects any symbolic link in it. A path that is given
+   * as bytes need not be UTF-8.
+   */
   open(path: string | Uint8Array): ForeignFile {
     return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
   }
 
-  /** Like {@linkcode open}, but within one mount, and the last component may be a symbolic link, which is then the result. */
+  /**
+   * Like {@linkcode open}, but does not cross mount points. The last component may be a symbolic link, in
+   * which case the link itself is opened.
+   */
   openUnresolved(path: string): ForeignFile {
     return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, O_NOFOLLOW);
   }
 
-  /** Opens a path as a process with this root directory would. */
+  /** Opens a path as if this directory were the root directory of the process. */
   openInRoot(path: string): ForeignFile {
     return this.#open(path, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS);
   }
 
-  /** Like {@linkcode open}, but creates what is missing as directories with mode 0755. */
+  /** Like {@linkcode open}, but creates missing components as directories with mode 0755. */
   openOrCreate(path: string): ForeignFile {
     let current = this.open(".");
     for (const name of path.split("/").filter((each) => each !== "")) {
@@ -112,12 +126,12 @@ class ForeignFile implements Disposable {
     return current;
   }
 
-  /** Returns the status of an entry; undefined if there is none. */
+  /** Returns the status of a directory entry, or undefined if it does not exist. */
   stat(name: string): Promise<Deno.FileInfo | undefined> {
     return Deno.lstat(this.#entry(name)).catch(ignoreMissing);
   }
 
-  /** Creates an entry as a directory with mode 0755. */
+  /** Creates a subdirectory with mode 0755. */
   async makeDirectory(name: string): Promise<void> {
     await Deno.mkdir(this.#entry(name));
     using created = this.open(name);
@@ -129,7 +143,10 @@ class ForeignFile implements Disposable {
     return Deno.rename(this.#entry(name), this.#entry(newName));
   }
 
-  /** Moves a small file or a link of the node to an entry, atomically and durably, also from another file system. */
+  /**
+   * Moves a small file or a symbolic link from the trusted path `ownPath` into this directory, atomically and
+   * durably. Also works across file systems.
+   */
   async moveIn(ownPath: string, name: string): Promise<void> {
     if (await isSameMount(dirname(ownPath), this.path)) await Deno.rename(ownPath, this.#entry(name));
     else {
@@ -171,7 +188,7 @@ class ForeignFile implements Disposable {
   }
 }
 
-// Only the type, so that no other module can construct one.
+// Export only the type, so that no other module can construct a `ForeignFile`.
 export type { ForeignFile };
 
 function openAt(
@@ -194,8 +211,9 @@ function openAt(
 }
 
 /**
- * Copies a link, or a file with its owner, mode and times, durably to a path that must not exist. The file is changed only by its
- * descriptor, because a workload can put a link at the path meanwhile.
+ * Durably copies a symbolic link, or a file with its owner, mode and times, to a path that must not exist.
+ * The new file is modified only through its descriptor, because a workload could replace the path with a link
+ * in the meantime.
  */
 async function copyExclusively(source: string, target: string): Promise<void> {
   const { isSymlink, uid, gid, mode, atime, mtime } = await Deno.lstat(source);

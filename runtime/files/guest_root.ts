@@ -14,7 +14,7 @@ const ENOENT = 2;
 
 const CAPABILITIES = ["CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID"];
 
-/** Settings with which a process can use all files of a container. */
+/** Process settings that give access to all files of a container. */
 const AS_ROOT = {
   user: { uid: 0, gid: 0 },
   cwd: "/",
@@ -23,8 +23,9 @@ const AS_ROOT = {
 };
 
 /**
- * Returns the root directory of a container in a virtual machine. Only the guest knows all its files, so the guest's programs work on
- * them, as exec processes. Their archives are not trusted.
+ * Returns the root directory of a container in a virtual machine. Only the guest sees all of the container's
+ * files, so the operations run as exec processes in the guest. The archives that they produce are not
+ * trusted.
  */
 export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "vms">): ContainerRoot {
   const shell = (args: readonly string[], options: { stdin?: boolean; signal?: AbortSignal } = {}) =>
@@ -64,7 +65,8 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
         stdin: true,
         signal,
       });
-      // A script may end without reading its input. Other failures also end the script.
+      // Ignore write errors. A script may exit without reading its input, and any other failure also makes
+      // the script exit.
       feed(session, input).catch(() => {});
       const output = untilEnd(session, directory);
       for (;;) {
@@ -76,7 +78,7 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
   };
 }
 
-/** Yields the standard output of a script that runs tar in a directory, and then throws if that has failed. */
+/** Yields the standard output of a script that runs tar in a directory, and then throws if tar has failed. */
 async function* outputOf(
   session: ProcessSession,
   directory: string,

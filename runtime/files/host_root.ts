@@ -12,17 +12,18 @@ import { FSYNC_SCRIPT } from "./perl_calls.ts";
 const TAR = "/bin/tar";
 const EXDEV = 18;
 /**
- * Precedes a script in the sandbox, and makes `sync FILE` and `mv -fT FROM TO` the plain system calls. mv of uutils fails in a working
- * directory outside the root. `perl -e` would need /dev/null.
+ * Shell code that precedes a script in the sandbox. It replaces `sync FILE` and `mv -fT FROM TO` with the
+ * plain system calls, because the mv of uutils fails in a working directory outside the root. The Perl code
+ * is piped in, because `perl -e` would need /dev/null.
  */
 const PRELUDE = String.raw`PATH=/bin
 sync() { printf %s '${FSYNC_SCRIPT}' | perl - "$1"; }
 mv() { printf %s 'rename($ARGV[0], $ARGV[1]) or die "$!\n"' | perl - "$2" "$3"; }`;
 
 /**
- * Opens the root directory of a container on the node's kernel; `pid` is that of its first process. Prevents path traversal even if the
- * container changes its files meanwhile: the kernel resolves each path within that root, and a sandboxed `tar` works in the resulting
- * directory. Throws `precondition`.
+ * Opens the root directory of a container that runs on the host's kernel. `pid` is the container's init
+ * process. Prevents path traversal even if the container changes its files concurrently: the kernel resolves
+ * each path within that root, and a sandboxed `tar` works in the resulting directory. Throws `precondition`.
  */
 export async function openHostRoot(
   id: string,
@@ -36,18 +37,21 @@ export async function openHostRoot(
     const mounts = stack.use(openRoot(`/proc/${pid}/ns/mnt`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     const cgroup = await memoryCgroupOf(pid);
-    // Checked after opening, because the process may have ended and its pid may have been reused.
+    // Check the pid after opening, because the process may have exited and the pid may have been reused.
     if (await isProcessOf(id, pid)) {
       const namespaces = { user: isOwn ? undefined : users.path, mount: mounts.path };
       return hostRoot((path) => root.openInRoot(path), { namespaces, cgroup, opened: stack.move() });
     }
   } catch {
-    // There is no such process any more.
+    // The process no longer exists.
   }
   throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has exited`);
 }
 
-/** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. Programs that write run in `cgroup`. */
+/**
+ * Returns a container root whose paths are resolved by `open`. Disposing the root disposes `opened`. Programs
+ * that write files run in `cgroup`.
+ */
 export function hostRoot(
   open: (path: string) => ForeignFile,
   { namespaces, cgroup, opened }: { namespaces?: Namespaces; cgroup?: string; opened: Disposable },
@@ -80,7 +84,8 @@ export function hostRoot(
       });
       await untilAborted(tar.feed(archive), signal);
       checkTar(TAR, await tar.ended());
-      // Not file by file, because the container can change the tree meanwhile.
+      // Sync the whole file system instead of each file, because the container can change the tree
+      // concurrently.
       await syncFileSystem(directory.path, signal);
     },
     async run(path, { script, args, replaces, input, sizeBytes, signal }) {
@@ -94,7 +99,8 @@ export function hostRoot(
         directory: directory.path,
         signal,
       });
-      // A script may end without reading its input. Other failures also end the script.
+      // Ignore write errors. A script may exit without reading its input, and any other failure also makes
+      // the script exit.
       shell.feed(input).catch(() => {});
       return await shell.ended();
     },
@@ -102,12 +108,16 @@ export function hostRoot(
   };
 }
 
-/** Throws `precondition` if an entry is a mount point, which the kernel would refuse to replace only after the upload. */
+/**
+ * Throws `precondition` if a directory entry is a mount point. The kernel would refuse to replace it too, but
+ * only after the whole upload.
+ */
 function refuseMountPoint(directory: ForeignFile, name: string): void {
   try {
     directory.openUnresolved(name)[Symbol.dispose]();
   } catch (error) {
-    // The script reports other reasons, and the entry need not exist.
+    // Only a mount point (EXDEV) is an error here. The entry need not exist, and the script reports other
+    // problems.
     if (!(error instanceof PathError)) throw error;
     if (error.errno === EXDEV) throw new RuntimeError("precondition", "it is a mount point");
   }
@@ -120,7 +130,10 @@ function refuseMountPoint(directory: ForeignFile, name: string): void {
  */
 const CONFINE =
   /* sh */ 'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
-/** Shell script that runs a command in the cgroup $0, as the process that the kernel kills first if that lacks memory. */
+/**
+ * Shell script that runs a command in the cgroup $0. If the cgroup runs out of memory, the kernel kills this
+ * command first.
+ */
 const CHARGE = /* sh */ 'echo 1000 >/proc/self/oom_score_adj && echo $$ >"$0/cgroup.procs" && exec "$@"';
 /**
  * Capability bounding set of `tar`. With these capabilities, `tar` can access all files of the container, but cannot create devices
@@ -131,7 +144,10 @@ const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid";
 /** Paths of the namespaces of a container that a program enters. */
 interface Namespaces {
   user?: string;
-  /** The kernel protects only the mount points of the caller's namespace. From outside, replacing a file would remove its mount. */
+  /**
+   * The container's mount namespace. The kernel protects only mount points in the caller's own namespace, so
+   * replacing a file from outside would remove the mount on it.
+   */
   mount?: string;
 }
 
@@ -140,16 +156,22 @@ interface Place {
   /** Working directory. */
   directory: string;
   namespaces?: Namespaces;
-  /** Directory of the cgroup whose memory it uses. By default, that of this process. */
+  /** Directory of the cgroup that is charged for the program's memory. Defaults to the agent's cgroup. */
   cgroup?: string;
   /** The umask, in octal; 022 by default. */
   umask?: string;
-  /** See {@linkcode WITHOUT_SETUID} and {@linkcode WITHOUT_GROUPS}. */
+  /**
+   * Whether the program is prevented from setting setuid and setgid bits; see {@linkcode WITHOUT_SETUID} and
+   * {@linkcode WITHOUT_GROUPS}.
+   */
   dropsSetId?: boolean;
   signal?: AbortSignal;
 }
 
-/** A program of the node in a sandbox: it can access only the files of one container, with at most the privileges of the container's root. */
+/**
+ * A host program in a sandbox. It can access only the files of one container, with at most the privileges of
+ * the container's root.
+ */
 class ConfinedProgram implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #scope: AbortScope;
@@ -160,7 +182,7 @@ class ConfinedProgram implements AsyncDisposable {
     { directory, namespaces, cgroup, umask = "022", dropsSetId, signal }: Place,
   ) {
     this.#scope = new AbortScope([signal]);
-    // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
+    // nsenter of util-linux 2.41 requires at least one namespace, so default to the current mount namespace.
     const { user, mount = "/proc/self/ns/mnt" } = namespaces ?? {};
     this.#child = new Deno.Command("unshare", {
       args: [
@@ -200,12 +222,16 @@ class ConfinedProgram implements AsyncDisposable {
       await writer.close();
     } catch (error) {
       await writer.abort().catch(() => {}); // the pipe may be closed
-      // The program has ended without reading all of its input; `ended` returns the reason.
+      // A broken pipe means that the program exited without reading all of its input. `ended` returns the
+      // reason.
       if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
     }
   }
 
-  /** Waits until the program has ended, and returns its error output. Throws if it was canceled. */
+  /**
+   * Waits until the program has exited, and returns its exit code and error output. Throws if it was
+   * canceled.
+   */
   async ended(): Promise<{ code: number; errors: string }> {
     const [{ code }, errors] = await Promise.all([this.#child.status, this.#errors]);
     this.#scope.signal.throwIfAborted();
@@ -219,7 +245,7 @@ class ConfinedProgram implements AsyncDisposable {
       this.#child.status,
       this.#errors,
       this.#child.stdout.locked ? undefined : this.#child.stdout.cancel(),
-      this.#child.stdin.locked ? undefined : this.#child.stdin.abort().catch(() => {}), // the process has ended
+      this.#child.stdin.locked ? undefined : this.#child.stdin.abort().catch(() => {}), // the process has exited
     ]);
   }
 

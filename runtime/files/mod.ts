@@ -34,15 +34,18 @@ type Context = Pick<
 >;
 
 interface Root extends ContainerRoot {
-  /** Whether the container can write to a directory of the node. */
+  /** Whether the container can write to a host directory. */
   writesToNode: boolean;
-  /** Whether it runs, and writes to a volume in a disk image. */
+  /** Whether the container is running and has a writable volume in a disk image. */
   runsOnImage?: boolean;
   /** The user of the container's process, as `UID:GID`. */
   owner: string;
 }
 
-/** Copies files from and to containers, with GNU tar on the node (`host_root.ts`, `ended_root.ts`) or in their guests (`guest_root.ts`). */
+/**
+ * Copies files from and to containers, with GNU tar on the host (`host_root.ts`, `ended_root.ts`) or in the
+ * container's virtual machine (`guest_root.ts`).
+ */
 export class ContainerFiles implements FileAccess {
   readonly #context: Context;
 
@@ -54,7 +57,7 @@ export class ContainerFiles implements FileAccess {
     using root = await this.#enter(id, path);
     try {
       const { isDirectory, isFile } = await root.stat(path);
-      // A copied file would replace a device such as /dev/null.
+      // Reject special files, because the copy would replace a device such as /dev/null.
       if (!isDirectory && !isFile) throw new RuntimeError("precondition", "it is not a regular file");
       return isDirectory ? "directory" : "file";
     } catch (error) {
@@ -69,7 +72,8 @@ export class ContainerFiles implements FileAccess {
     { signal }: { signal?: AbortSignal } = {},
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using root = await this.#enter(id, path, { mayHaveEnded: true });
-    // A reader that outlives the container would keep the image from being unmounted, which counts as a crash.
+    // Abort the read when the container exits. Otherwise the reader would prevent a clean unmount of the
+    // volume's disk image, which counts as a crash.
     using running = root.runsOnImage ? this.#whileRunning(id, signal) : undefined;
     const { parent, name } = splitPath(path);
     // A slash at the end of a path follows a symbolic link to a directory.
@@ -99,7 +103,8 @@ export class ContainerFiles implements FileAccess {
     using running = this.#whileRunning(id, signal);
     try {
       const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner"];
-      // The first option omits the setuid, setgid and sticky bits, and with the umask 0 no others.
+      // `--no-same-permissions` drops the setuid, setgid and sticky bits. With the umask 0, it keeps all
+      // other bits.
       args.push(root.writesToNode ? "--no-same-permissions" : "--same-permissions");
       // Existing directories keep their owner and mode, and links to directories are followed within the container.
       args.push("--no-overwrite-dir", "--keep-directory-symlink");
@@ -137,8 +142,9 @@ export class ContainerFiles implements FileAccess {
   }
 
   /**
-   * Returns a signal that aborts with `signal`, or when the container ends. A writer must not outlive it, because the OCI runtime can
-   * neither remove nor use again a cgroup that has a process.
+   * Returns a signal that aborts with `signal`, or when the container exits. A process that writes files must
+   * not outlive the container, because the OCI runtime can neither remove nor reuse a cgroup that still has a
+   * process.
    */
   #whileRunning(id: string, signal: AbortSignal | undefined): Disposable & { signal: AbortSignal } {
     const ended = new AbortController();
@@ -190,7 +196,7 @@ export class ContainerFiles implements FileAccess {
     return { ...root, writesToNode, runsOnImage: images.some(Boolean), owner: ownerOf(spec) };
   }
 
-  /** Opens the files of a container that has ended. Throws `precondition`. */
+  /** Opens the files of a stopped container. Throws `precondition`. */
   async #enterEnded(
     id: string,
     { record, spec, application }: {

@@ -1,11 +1,14 @@
 /**
- * Commands that make one system call, where the Rust coreutils (uutils) make another one than GNU's, or none. They are processes, because
- * a call on a volume that hangs must not block a thread of the agent, and Perl, because it is on every node and starts as fast as those.
+ * Perl commands that each make one system call, for cases in which the Rust coreutils (uutils) behave
+ * differently from GNU's. The calls run in separate processes, because a call on a hanging volume must not
+ * block a thread of the agent. They use Perl, because it is on every node and starts as fast as coreutils.
  *
  * @module
  */
 
-/** Numbers of the system calls. Perl's modules for them are slow to load, or in another package. */
+/**
+ * Numbers of the system calls. Perl's modules for these calls are slow to load, or not installed by default.
+ */
 const [SYS_FSYNC, SYS_UTIMENSAT, SYS_STATX] = Deno.build.arch === "aarch64" ? [82, 88, 291] : [74, 280, 332];
 const [AT_FDCWD, AT_SYMLINK_NOFOLLOW, AT_STATX_FORCE_SYNC, AT_STATX_DONT_SYNC] = [
   -100,
@@ -20,8 +23,10 @@ export const FSYNC_SCRIPT = String
   .raw`open(FILE, "<", $ARGV[0]) && syscall(${SYS_FSYNC}, fileno FILE) == 0 or die "$ARGV[0]: $!\n"`;
 
 /**
- * Command that sets the access time of its further arguments, and so their change time. It follows no link at the end of a path, and
- * skips missing files. `touch -a` of uutils also writes back the modification time that it has read, over that of a concurrent write.
+ * Command that sets the access time of the paths in its arguments, which also updates their ctime. It does
+ * not follow a symbolic link at the end of a path, and skips missing files. `touch -a` of uutils is
+ * unsuitable: it also writes back the modification time that it has read, which can overwrite the time of a
+ * concurrent write.
  */
 export const TOUCH_ACCESS_TIME = perl(String.raw`$times = pack "q4", 0, ${UTIME_NOW}, 0, ${UTIME_OMIT};
 for $path (@ARGV) {
@@ -34,8 +39,9 @@ export function touchAndSync(path: string): string[] {
 }
 
 /**
- * Returns a command that asks a FUSE server for the size of a file until the kernel has cached `sizeBytes`. The kernel ignores an answer if
- * a write has completed meanwhile. `stat` of uutils has no `--cached`.
+ * Returns a command that repeatedly asks a FUSE server for the size of a file, until the kernel has cached
+ * `sizeBytes`. Repetition is needed because the kernel ignores an answer if a write has completed meanwhile.
+ * `stat` of uutils is unsuitable, because it has no `--cached`.
  */
 export function refreshSize(path: string, sizeBytes: number): string[] {
   const script = String.raw`($path, $wanted) = @ARGV;

@@ -1,4 +1,7 @@
-/** Reads and replaces one regular file of a container, as bytes instead of an archive. Needs no program of its image. */
+/**
+ * Reads and replaces one regular file of a container, as bytes instead of an archive. Needs no program from
+ * the container's image.
+ */
 
 import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
@@ -10,13 +13,19 @@ import { type ContainerRoot, type FilePart, type FileUpload, MAX_FILE_BYTES } fr
 
 /** Maximum number of symbolic links that a read follows at the end of a path. */
 const MAX_LINKS = 8;
-/** Time in which the script of a failed upload can remove its draft, milliseconds. Then it is killed. */
+/**
+ * Time that the script of a failed upload gets to remove its temporary file before it is killed, in
+ * milliseconds.
+ */
 const CLEAN_UP_MS = 30_000;
 
 /**
- * Shell script that replaces the file $1 by its input, which must have $3 bytes. $2 is the name of the draft, and $4 the owner of a
- * new file. It runs with the node's programs and with BusyBox, and reports the reason of a failure as its last line. With fewer than five
- * digits, chmod would repeat the setgid bit of a directory that a workload has put at the path for an instant.
+ * Shell script that replaces the file $1 with stdin, which must have $3 bytes. $2 is the name of the
+ * temporary file, and $4 the owner of a new file. The script works with the host's programs and with BusyBox,
+ * and prints the reason for a failure as its last line.
+ *
+ * The mode has five digits. With fewer, chmod would preserve the setgid bit of a directory that a workload
+ * has briefly put at the path.
  */
 const REPLACE = /* sh */ `file=./$1 draft=./$2 size=$3 owner=$4 mode=00644
 refuse() { echo "$1" >&2; exit 1; }
@@ -40,7 +49,7 @@ export function checkFilePath(path: string): void {
   throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": ${reason}`);
 }
 
-/** See `FileAccess.get`. The errors have only the reason. */
+/** Implements `FileAccess.get`. Error messages contain only the reason, without the path. */
 export async function* getFile(
   root: ContainerRoot,
   { path, signal }: { path: string; signal?: AbortSignal },
@@ -56,8 +65,9 @@ export async function* getFile(
 }
 
 /**
- * Yields the content of an archive's first entry, or returns its target if that is a symbolic link. The last part follows only after
- * the archive has ended without an error, because tar fills what it cannot read with zeros.
+ * Yields the content of an archive's first entry, or returns the target if the entry is a symbolic link. The
+ * last part is yielded only after the archive has ended without an error, because tar pads anything that it
+ * cannot read with zeros.
  */
 async function* onlyEntry(archive: AsyncIterable<Uint8Array>): AsyncGenerator<FilePart, string | undefined> {
   const tar = extract();
@@ -65,7 +75,7 @@ async function* onlyEntry(archive: AsyncIterable<Uint8Array>): AsyncGenerator<Fi
     Readable.from(archive, { objectMode: false }),
     tar as unknown as NodeJS.WritableStream,
   );
-  // A failure also reaches the loops below.
+  // The error can be ignored here, because the loops below throw it too.
   const ended = flow.catch(() => {});
   try {
     let last: FilePart | undefined;
@@ -86,7 +96,7 @@ async function* onlyEntry(archive: AsyncIterable<Uint8Array>): AsyncGenerator<Fi
       }
     }
     await flow;
-    // tar leaves out sockets.
+    // An empty archive means that the file is a socket, which tar skips.
     if (last === undefined) throw notRegular();
     yield last;
   } finally {
@@ -99,13 +109,17 @@ function notRegular(): RuntimeError {
   return new RuntimeError("precondition", "it is not a regular file");
 }
 
-/** See `FileAccess.put`. `owner` is `UID:GID`. The errors have only the reason. */
+/**
+ * Implements `FileAccess.put`. `owner` is `UID:GID`. Error messages contain only the reason, without the
+ * path.
+ */
 export async function putFile(
   root: ContainerRoot,
   { path, owner, sizeBytes, data, signal }: FileUpload & { path: string; owner: string },
 ): Promise<void> {
   const { parent, name } = split(path);
-  // A killed script would leave its draft. So a failure only ends the input, and the script finds that incomplete.
+  // On failure, close the script's input instead of killing it. The script then finds the upload incomplete,
+  // and removes its temporary file.
   const failed = new AbortController();
   const overdue = new AbortController();
   using scope = new AbortScope([signal, failed.signal]);
