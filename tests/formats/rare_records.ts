@@ -8,7 +8,7 @@ import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
 import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
 import { MemberAddresses } from "../../agent/network/member_addresses.ts";
-import { encodeEnd, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
+import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
@@ -46,7 +46,7 @@ async function addMembers(records: RecordStore, nodeId: string): Promise<void> {
   await enrolled.redeem(id, { joiner: { id: LEFT_ID, name: "n4" }, isProved: () => true });
   await records.put(LEFT_PREFIX + LEFT_ID, Uint8Array.of(1));
   const publicKey = new Uint8Array(32).fill(7).toBase64();
-  const end = encodeEnd({ kind: "wireguard", host: "192.0.2.1", port: 51_820, publicKey });
+  const end = encodeTunnelEndpoint({ kind: "wireguard", host: "192.0.2.1", port: 51_820, publicKey });
   await records.put(TUNNEL_PREFIX + nodeId, end);
 }
 

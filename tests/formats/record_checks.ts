@@ -10,7 +10,7 @@ import { RequestRecords, type RequestRecordsOptions } from "../../agent/cluster/
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
 import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
 import { MemberAddresses } from "../../agent/network/member_addresses.ts";
-import { parseEnd, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
+import { parseTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { readSettings } from "../../agent/operations/settings/setting_records.ts";
@@ -58,7 +58,7 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
     assert.match(subject, /hypercore\.internal/);
   },
   "tunnel"(records) {
-    const end = parseEnd(records.get(TUNNEL_PREFIX + idOf(records, "n1"))!);
+    const end = parseTunnelEndpoint(records.get(TUNNEL_PREFIX + idOf(records, "n1"))!);
     has(end, { kind: "wireguard", host: "192.0.2.1", port: 51_820 });
   },
   async "node-addresses"(records) {

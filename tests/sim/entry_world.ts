@@ -4,12 +4,12 @@ import { AddressCore, type AddressEffect } from "../../agent/network/entry/core/
 import { affinityOf, awaitsService } from "../../agent/network/entry/core/affinity.ts";
 import { CommandCore } from "../../agent/network/entry/core/command_core.ts";
 import {
-  type Ballot,
   type Candidate,
+  type ElectionInputs,
+  type ElectionState,
   FITNESS,
   holderAmong,
   isHandingOver,
-  type Standing,
 } from "../../agent/network/entry/core/election.ts";
 import {
   AFFINITY_MS,
@@ -45,7 +45,7 @@ export interface Service {
 }
 
 /** What an agent knows of another node. */
-interface Known extends Record<Subject, Standing> {
+interface Known extends Record<Subject, ElectionState> {
   takesClients: boolean;
   hasLeft: boolean;
   heardMs: number;
@@ -250,7 +250,7 @@ export class EntryWorld {
     agent.view = { ports, affinities: { address: of("address"), command: of("command") }, atMs: this.nowMs };
   }
 
-  #probePaths(machine: Machine, { others }: Ballot): void {
+  #probePaths(machine: Machine, { others }: ElectionInputs): void {
     const agent = machine.agent!, isTunnelDue = this.nowMs >= agent.tunnelProbeMs;
     if (isTunnelDue) agent.tunnelProbeMs = this.nowMs + TUNNEL_PROBE_MS;
     const holder = holderAmong(others);
@@ -272,7 +272,7 @@ export class EntryWorld {
     return this.nowMs >= smallFramesMs + CONDITION_MS;
   }
 
-  #ballot(machine: Machine): Ballot {
+  #ballot(machine: Machine): ElectionInputs {
     const { known, stopsMs, isRestarting, reach, view } = machine.agent!;
     const hasSmallFrames = this.#hasSmallFrames(machine);
     const others = [...known].map(([other, { heardMs, hasLeft, address }]) => {
@@ -353,7 +353,7 @@ export class EntryWorld {
 /** Names each field, because a spread is several times slower. */
 function candidateOf(
   { id, isLive, hasLeft }: Pick<Candidate, "id" | "isLive" | "hasLeft">,
-  standing: Standing,
+  standing: ElectionState,
 ): Candidate {
   const { fitness, affinity, term, isPending, mac, keptBy, problem, router, unreached } = standing;
   return {

@@ -15,7 +15,7 @@ import { type AcmeClient, AcmeError, MAX_RETRY_AFTER_MS } from "./acme/acme_clie
 import { CertificateOrder } from "./certificate_order.ts";
 import type { CertificateRecords, StoredCertificate, StoredOrder } from "./certificate_records.ts";
 import { checkDomain, type DomainNetwork } from "./domain_check.ts";
-import { markOf } from "./proxy_certificates.ts";
+import { domainCheckToken } from "./proxy_certificates.ts";
 import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
 
 /** Maximum number of certificate orders that a node processes concurrently. Further orders wait. */
@@ -362,7 +362,7 @@ export class CertificateOrders implements Disposable {
     const { key } = await this.accounts.open();
     const nodes = core.nodes().filter(({ life, member }) => life === "live" && member !== undefined)
       .slice(0, SUGGESTED_NODES).map(({ name, member }) => `${name}: ${member!.address.host}`);
-    const path = `/.well-known/acme-challenge/${markOf(this.accounts.id)}`;
+    const path = `/.well-known/acme-challenge/${domainCheckToken(this.accounts.id)}`;
     try {
       return await checkDomain(domain, {
         path,

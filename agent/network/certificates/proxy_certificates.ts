@@ -23,7 +23,7 @@ export interface ProxyCertificatesOptions {
  * token from the domain like an ACME HTTP-01 challenge. Only nodes of this cluster respond with the
  * thumbprint of the cluster's ACME account.
  */
-export function markOf(accountId: string): string {
+export function domainCheckToken(accountId: string): string {
   return `hypercore-${accountId}`;
 }
 
@@ -112,7 +112,9 @@ export class ProxyCertificates {
   async #applyChallenges(): Promise<void> {
     const { certificateRecords, proxy, log } = this.#options;
     const challenges = new Map<string, string>();
-    for (const [id, thumbprint] of certificateRecords.thumbprints()) challenges.set(markOf(id), thumbprint);
+    for (const [id, thumbprint] of certificateRecords.thumbprints()) {
+      challenges.set(domainCheckToken(id), thumbprint);
+    }
     for (const order of certificateRecords.orders().values()) {
       for (const [token, response] of Object.entries(order.challenges)) challenges.set(token, response);
     }

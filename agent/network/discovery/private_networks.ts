@@ -189,7 +189,7 @@ export class PrivateNetworks implements AsyncDisposable {
     const { selfId, core } = cluster;
     this.#forgetKnown(cluster);
     const members = withRemembered(core.networkMembers(), this.#remembered).map((member) =>
-      withRightfulAddresses(member, cluster)
+      withoutForeignAddresses(member, cluster)
     );
     const { virtualNetwork } = networks;
     const before = this.#directory.state;
@@ -247,7 +247,7 @@ export class PrivateNetworks implements AsyncDisposable {
  * Clears each address of a member that is outside the subnet of the instance's node. Returns the same object
  * if all addresses are valid, so that the member's zones can be reused.
  */
-function withRightfulAddresses(member: NetworkMember, { subnets }: NetworkCluster): NetworkMember {
+function withoutForeignAddresses(member: NetworkMember, { subnets }: NetworkCluster): NetworkMember {
   const isWrong = ({ nodeId, address }: MemberInstance) =>
     address !== "" && !subnets.isAddressOf(nodeId, address);
   if (!member.copies.some(isWrong)) return member;

@@ -9,15 +9,15 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { FloatingAddress } from "../../../runtime/network/floating/contract.ts";
 import { AddressCore, type AddressEffect, type LanView } from "./core/address_core.ts";
 import { CommandCore } from "./core/command_core.ts";
-import type { Ballot, Standing } from "./core/election.ts";
+import type { ElectionInputs, ElectionState } from "./core/election.ts";
 import { RENEW_MS, TICK_MS } from "./core/limits.ts";
 import { runEntryCommand } from "./entry_command.ts";
 
 /** This node's part in one election. */
 export interface Election {
-  readonly standing: Standing;
+  readonly standing: ElectionState;
   /** Evaluates the election, and performs the resulting effects. Calls must not overlap. Never throws. */
-  tick(ballot: Ballot): void | Promise<void>;
+  tick(ballot: ElectionInputs): void | Promise<void>;
 }
 
 export interface AddressElectionOptions {
@@ -46,13 +46,13 @@ export class AddressElection implements Election {
     this.#link = options.lan.locate();
   }
 
-  get standing(): Standing {
+  get standing(): ElectionState {
     // Publishes the MAC address even before the first tick. Otherwise, if an earlier agent left the floating
     // address assigned here, the other nodes would mistake this machine for a foreign machine.
     return { ...this.#core.standing, mac: "mac" in this.#link ? this.#link.mac : undefined };
   }
 
-  async tick(ballot: Ballot): Promise<void> {
+  async tick(ballot: ElectionInputs): Promise<void> {
     const { address, lan, log } = this.#options;
     try {
       if (this.#isAssigned === undefined && (this.#isAssigned = await lan.isAssigned())) {
@@ -116,11 +116,11 @@ export class CommandElection implements Election {
 
   constructor(private readonly options: CommandElectionOptions) {}
 
-  get standing(): Standing {
+  get standing(): ElectionState {
     return this.#core.standing;
   }
 
-  tick(ballot: Ballot): void {
+  tick(ballot: ElectionInputs): void {
     const { program, nodeName, addresses, signal } = this.options;
     const call = this.#core.tick(performance.now(), ballot, addresses());
     if (call === undefined) return;

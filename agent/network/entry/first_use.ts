@@ -12,7 +12,7 @@ import { readIfExists, removeAll, writeAtomically } from "../../../runtime/lib/f
 import type { FloatingAddress } from "../../../runtime/network/floating/contract.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
 import type { EntryConfig } from "../../config.ts";
-import { strangerProblem } from "./core/address_core.ts";
+import { addressConflictMessage } from "./core/address_core.ts";
 import { TICK_MS, UNUSED_PROBES } from "./core/limits.ts";
 import { runEntryCommand } from "./entry_command.ts";
 
@@ -76,7 +76,7 @@ export async function requireUnused(address: string, lan: FloatingAddress): Prom
   for (let probes = 0; probes < UNUSED_PROBES; probes++) {
     lan.ask();
     await sleep(TICK_MS);
-    for (const mac of lan.answers()) throw refusal(address, strangerProblem(mac));
+    for (const mac of lan.answers()) throw refusal(address, addressConflictMessage(mac));
   }
 }
 

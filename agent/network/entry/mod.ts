@@ -19,7 +19,13 @@ import type { AgentConfig } from "../../config.ts";
 import type { Proxy } from "../../proxy/types.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { affinityOf, awaitsService, type ServiceView } from "./core/affinity.ts";
-import { type Ballot, FITNESS, holderAmong, isHandingOver, type Standing } from "./core/election.ts";
+import {
+  type ElectionInputs,
+  type ElectionState,
+  FITNESS,
+  holderAmong,
+  isHandingOver,
+} from "./core/election.ts";
 import { AFFINITY_MS, HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
 import { hasQuorum } from "./core/quorum.ts";
 import { NodeReach } from "./core/node_reach.ts";
@@ -233,7 +239,7 @@ export class Entry implements Feature {
     );
   };
 
-  #ballot(subject: string): Ballot {
+  #ballot(subject: string): ElectionInputs {
     const { unattendedMs = 0 } = this.#options.proxy;
     return {
       selfId: this.#options.nodeId,
@@ -305,7 +311,7 @@ export class Entry implements Feature {
     return await promise;
   }
 
-  #report(subject: string, { before, now }: { before: Standing; now: Standing }): void {
+  #report(subject: string, { before, now }: { before: ElectionState; now: ElectionState }): void {
     const { config: { nodeName }, cluster: { events }, log } = this.#options;
     if (now.problem !== undefined && now.problem !== before.problem) {
       log.warn("the ingress (floating address or entry command) has a problem", {

@@ -10,7 +10,7 @@ import { KEY_BYTES } from "./keys.ts";
 export const TUNNEL_PREFIX = "tunnel/";
 
 /** A node's tunnel endpoint; see the message `TunnelRecord`. `publicKey` is base64. */
-export interface TunnelEnd {
+export interface TunnelEndpoint {
   kind: TunnelKind;
   host: string;
   port: number;
@@ -18,7 +18,7 @@ export interface TunnelEnd {
 }
 
 /** Encodes a tunnel endpoint as the value of a record. */
-export function encodeEnd(end: TunnelEnd): Uint8Array {
+export function encodeTunnelEndpoint(end: TunnelEndpoint): Uint8Array {
   const publicKey = Uint8Array.fromBase64(end.publicKey);
   return toBinary(TunnelRecordSchema, create(TunnelRecordSchema, { ...end, publicKey }));
 }
@@ -27,9 +27,9 @@ export function encodeEnd(end: TunnelEnd): Uint8Array {
  * Parses the tunnel endpoint in a record. Returns undefined if the record is malformed, or was written by a
  * node other than the node that it describes.
  */
-export function parseEnd(
+export function parseTunnelEndpoint(
   { key, version, value }: Pick<StoredRecord, "key" | "version" | "value">,
-): TunnelEnd | undefined {
+): TunnelEndpoint | undefined {
   if (value === undefined || key !== TUNNEL_PREFIX + version.writer) return undefined;
   try {
     const { port, publicKey, ...given } = fromBinary(TunnelRecordSchema, value);
@@ -51,14 +51,17 @@ export function isOnMachine(host: string, addresses: ReadonlySet<string>): boole
  * The local side of the tunnel: this node's endpoint, the machine's addresses, and the public keys that are
  * already in use.
  */
-export interface OwnSide {
-  end: TunnelEnd;
+export interface LocalTunnelSide {
+  end: TunnelEndpoint;
   addresses: ReadonlySet<string>;
   keys: ReadonlySet<string>;
 }
 
 /** Returns why this node cannot peer with another node's tunnel endpoint, or undefined if it can. */
-export function obstacleOf({ kind, host, publicKey }: TunnelEnd, own: OwnSide): string | undefined {
+export function obstacleOf(
+  { kind, host, publicKey }: TunnelEndpoint,
+  own: LocalTunnelSide,
+): string | undefined {
   if (kind !== own.end.kind) return `it uses --tunnel ${kind}, not ${own.end.kind}`;
   if (isOnMachine(host, own.addresses)) return "its address is on the same machine";
   if (kind === "vxlan" && isIPv6(host) !== isIPv6(own.end.host)) return "VXLAN cannot join IPv4 and IPv6";

@@ -22,7 +22,14 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
-import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type TunnelEnd } from "./ends.ts";
+import {
+  encodeTunnelEndpoint,
+  isOnMachine,
+  obstacleOf,
+  parseTunnelEndpoint,
+  TUNNEL_PREFIX,
+  type TunnelEndpoint,
+} from "./ends.ts";
 import { tunnelKeys } from "./keys.ts";
 import { Paths } from "./paths.ts";
 
@@ -79,11 +86,11 @@ export class NodeTunnel implements Feature {
   readonly #updates = new Mutex();
   readonly #resets = new Mutex();
   /** The last valid tunnel endpoint of each other node, with the oldest announcement first. */
-  readonly #ends = new Map<string, TunnelEnd>();
+  readonly #ends = new Map<string, TunnelEndpoint>();
   #peers = new Map<string, TunnelPeer>();
   #obstacles = new Map<string, string>();
   #dead = new Set<string>();
-  #own: { end: TunnelEnd; privateKey: string; identityKey: Uint8Array };
+  #own: { end: TunnelEndpoint; privateKey: string; identityKey: Uint8Array };
   #isUpdateDue = false;
   #isAnnounced = false;
   #havePathsChanged = false;
@@ -202,14 +209,14 @@ export class NodeTunnel implements Feature {
     const { identity, records, log } = this.#options;
     if (this.#isAnnounced || performance.now() < this.#announceMs) return;
     this.#announceMs = performance.now() + ANNOUNCE_MS;
-    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeEnd(this.#own.end)).catch((error) => {
+    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeTunnelEndpoint(this.#own.end)).catch((error) => {
       log.warn("cannot announce this node's tunnel endpoint", { reason: reasonOf(error) });
     });
   }
 
   #read(record: StoredRecord): void {
     const id = record.key.slice(TUNNEL_PREFIX.length);
-    const end = parseEnd(record);
+    const end = parseTunnelEndpoint(record);
     if (id === this.#options.identity.nodeId) this.#isAnnounced = isDeepStrictEqual(end, this.#own.end);
     else if (end !== undefined) {
       // A node with a new key moves to the end of the map. If two nodes announce the same key, the node that

@@ -6,7 +6,7 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
-import { encodeEnd, parseEnd, type TunnelEnd } from "./ends.ts";
+import { encodeTunnelEndpoint, parseTunnelEndpoint, type TunnelEndpoint } from "./ends.ts";
 import { MAX_CHECKED_PATHS, NodeTunnel } from "./mod.ts";
 
 function keyOf(n: number): string {
@@ -16,9 +16,9 @@ function keyOf(n: number): string {
 /** Returns the record of the node with the id `n`. */
 function recordOf(
   n: number,
-  { writer = String(n), ...given }: Partial<TunnelEnd> & { writer?: string } = {},
+  { writer = String(n), ...given }: Partial<TunnelEndpoint> & { writer?: string } = {},
 ) {
-  const value = encodeEnd({
+  const value = encodeTunnelEndpoint({
     kind: "wireguard",
     host: `203.0.113.${n}`,
     port: 7947,
@@ -125,7 +125,7 @@ Deno.test("a node announces a new address, and a new key after a rotation", asyn
   node.host = "2001:db8::1";
   await time.tick(3_000);
   await until("it is announced", () => node.written.length === 2);
-  const [before, after] = node.written.map((record) => parseEnd(record)!);
+  const [before, after] = node.written.map((record) => parseTunnelEndpoint(record)!);
   assert.equal(after.host, node.host);
   assert.notEqual(after.publicKey, before.publicKey);
   assert.notEqual(node.plans.at(-1)!.privateKey, node.plans[0].privateKey);

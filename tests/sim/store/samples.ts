@@ -2,7 +2,7 @@
 
 import { randomBytes } from "node:crypto";
 import { create, type DescMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
-import { encodeEnd } from "../../../agent/network/tunnel/ends.ts";
+import { encodeTunnelEndpoint } from "../../../agent/network/tunnel/ends.ts";
 import { MAX_BACKUP_STORES } from "../../../agent/spec/backup_plan.ts";
 import { MAX_COPIES } from "../../../agent/spec/mounts.ts";
 import { imageKeyOf } from "../../../agent/storage/images/image_records.ts";
@@ -89,7 +89,7 @@ export const SAMPLES = {
       }),
       { key: `left/${id}`, value: Uint8Array.of(1) },
       { key: `proxy/${id}`, value: new Uint8Array(400) },
-      { key: `tunnel/${id}`, value: encodeEnd({ kind: "wireguard", ...end }) },
+      { key: `tunnel/${id}`, value: encodeTunnelEndpoint({ kind: "wireguard", ...end }) },
       plain(`join-token/${joinToken}/${n % 1_000}`, JoinTokenUseRecordSchema, { nodeId: id }),
     ];
   },

@@ -1,14 +1,14 @@
 import type { RouterAnswer } from "../../../../runtime/network/floating/contract.ts";
 import {
-  type Ballot,
+  connectivityPenaltyOf,
   elect,
+  type ElectionInputs,
+  type ElectionState,
   FITNESS,
   holderAmong,
   nextTerm,
   type Reach,
   type Role,
-  shortfallOf,
-  type Standing,
 } from "./election.ts";
 import {
   ADVANTAGE_TICKS,
@@ -92,7 +92,7 @@ interface Watch {
  * whose connectivity has been worse for a while. Any node can take over by {@linkcode Preemption}.
  */
 export class AddressCore {
-  #standing: Standing = { fitness: FITNESS.unfit };
+  #standing: ElectionState = { fitness: FITNESS.unfit };
   #term: number | undefined;
   #isLeftOver = false;
   #renewal = { atMs: -Infinity, lifetimeS: 0 };
@@ -108,7 +108,7 @@ export class AddressCore {
   readonly #router = { dueMs: -Infinity, misses: 0, isAbsent: false };
 
   /** The election state that this node publishes to the others, as of the last tick. */
-  get standing(): Standing {
+  get standing(): ElectionState {
     return this.#standing;
   }
 
@@ -139,7 +139,7 @@ export class AddressCore {
   }
 
   /** Advances the election and returns the effects to perform. Call this every {@linkcode TICK_MS}. */
-  tick(nowMs: number, ballot: Ballot, { link, answers }: LanView): AddressEffect[] {
+  tick(nowMs: number, ballot: ElectionInputs, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
     const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
     const reach = this.#reach(ballot);
@@ -174,7 +174,7 @@ export class AddressCore {
     if (role.kind === "holder") effects.push(...this.#hold(nowMs, role, ballot));
     else this.#term = undefined;
     if (hadAddress && this.#term === undefined) effects.unshift({ kind: "remove" });
-    const problem = obstacle ?? (this.#stranger && strangerProblem(this.#stranger.mac));
+    const problem = obstacle ?? (this.#stranger && addressConflictMessage(this.#stranger.mac));
     this.#standing = {
       router,
       unreached,
@@ -189,7 +189,7 @@ export class AddressCore {
   }
 
   /** Returns the id of the node whose machine last responded to this node's probes of the address. */
-  #answering({ others }: Ballot): string | undefined {
+  #answering({ others }: ElectionInputs): string | undefined {
     return others.find(({ mac }) => mac !== undefined && mac === this.#watch?.mac)?.id;
   }
 
@@ -199,7 +199,7 @@ export class AddressCore {
     return [{ kind: "probe-router" }];
   }
 
-  #reach({ unreached }: Ballot): Reach {
+  #reach({ unreached }: ElectionInputs): Reach {
     const { isAbsent, misses } = this.#router;
     return {
       router: isAbsent ? "none" : misses >= REACH_MISSES ? "silent" : undefined,
@@ -211,7 +211,7 @@ export class AddressCore {
    * Returns this node's eligibility for the address. A node whose link or connectivity has just recovered
    * ranks last. Otherwise a flapping node would take the address back between outages.
    */
-  #fitness(nowMs: number, { fitness, isRestarting }: Ballot): number {
+  #fitness(nowMs: number, { fitness, isRestarting }: ElectionInputs): number {
     if (isRestarting && this.#term !== undefined) return this.#standing.fitness;
     const yields = nowMs < this.#steadyMs && this.#term === undefined;
     return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
@@ -222,12 +222,12 @@ export class AddressCore {
    * reveals a new owner sooner than gossip does, and an announcement would draw clients back just before this
    * node releases the address.
    */
-  #deferAnnouncement(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
+  #deferAnnouncement(nowMs: number, { others }: ElectionInputs, answers: readonly string[]): void {
     if (this.#announcement.intervalMs < ANNOUNCE_MS || !hasMemberAnswered(others, answers)) return;
     this.#announcement.dueMs = Math.max(this.#announcement.dueMs, nowMs + RENEW_MS);
   }
 
-  #noteStranger(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
+  #noteStranger(nowMs: number, { others }: ElectionInputs, answers: readonly string[]): void {
     const isMember = (answer: string) => others.some(({ mac }) => mac === answer);
     if (this.#stranger && (nowMs >= this.#stranger.untilMs || isMember(this.#stranger.mac))) {
       this.#stranger = undefined;
@@ -242,7 +242,7 @@ export class AddressCore {
   /** Reports whether this node may take the address now. If not, adds the next probes to `effects`. */
   #mayTake(nowMs: number, { role, ballot, answers, effects }: {
     role: Role & { kind: "elected" | "successor" };
-    ballot: Ballot;
+    ballot: ElectionInputs;
     answers: readonly string[];
     effects: AddressEffect[];
   }): boolean {
@@ -252,7 +252,8 @@ export class AddressCore {
       this.#watch = { subject, sinceMs: nowMs, askedMs: -Infinity, unanswered: 0, ticksAhead: 0 };
     }
     const watch = this.#watch;
-    const isAhead = role.kind === "successor" && shortfallOf(this.#reach(ballot)) < shortfallOf(role.holder);
+    const isAhead = role.kind === "successor" &&
+      connectivityPenaltyOf(this.#reach(ballot)) < connectivityPenaltyOf(role.holder);
     watch.ticksAhead = isAhead ? watch.ticksAhead + 1 : 0;
     if (watch.ticksAhead >= ADVANTAGE_TICKS) return true;
     const mayReturn = nowMs - watch.sinceMs < RESTART_S * 1_000 && role.kind === "elected";
@@ -284,7 +285,7 @@ export class AddressCore {
     this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
   }
 
-  #hold(nowMs: number, role: { hasSuccessor: boolean }, ballot: Ballot): AddressEffect[] {
+  #hold(nowMs: number, role: { hasSuccessor: boolean }, ballot: ElectionInputs): AddressEffect[] {
     const { others, hasSmallFrames } = ballot;
     const effects: AddressEffect[] = [];
     const lifetimeS = lifetimeOf(role, ballot);
@@ -309,7 +310,7 @@ export class AddressCore {
  * Returns the lifetime of the address assignment, in seconds. This is how long the owner's machine keeps the
  * address if the agent stops renewing it.
  */
-function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Ballot): number {
+function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: ElectionInputs): number {
   if (hasSuccessor) return ballot.isRestarting ? RESTART_S + LIFETIME_S : LIFETIME_S;
   return ballot.servesEndlessly ? ENDLESS_LIFETIME_S : LONE_LIFETIME_S;
 }
@@ -318,7 +319,7 @@ function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Ballot)
  * Returns this node's role, normally by `elect`. A node whose link drops large packets has outdated election
  * state, so it relies on the LAN alone and takes the address if no other machine has it.
  */
-function roleOf(own: Standing, ballot: Ballot): Role {
+function roleOf(own: ElectionState, ballot: ElectionInputs): Role {
   if (!ballot.hasSmallFrames || own.fitness === FITNESS.unfit) return elect(own, ballot);
   if (own.term !== undefined) return { kind: "holder", hasSuccessor: true };
   return { kind: "elected", term: nextTerm(ballot.others), isHandOver: false };
@@ -328,21 +329,25 @@ function roleOf(own: Standing, ballot: Ballot): Role {
  * Reports whether this node, whose link drops large packets, must release the address because another node
  * has claimed it on the LAN.
  */
-function isDisplaced({ hasSmallFrames = false, others }: Ballot, answers: readonly string[]): boolean {
+function isDisplaced(
+  { hasSmallFrames = false, others }: ElectionInputs,
+  answers: readonly string[],
+): boolean {
   return hasSmallFrames && hasMemberAnswered(others, answers);
 }
 
-function hasMemberAnswered(others: Ballot["others"], answers: readonly string[]): boolean {
+function hasMemberAnswered(others: ElectionInputs["others"], answers: readonly string[]): boolean {
   return answers.some((answer) => others.some(({ mac }) => mac === answer));
 }
 
 /** Reports whether a less eligible node owns the address only because this node has worse connectivity. */
-function isPassedOver(reach: Reach, { fitness, others }: Ballot): boolean {
+function isPassedOver(reach: Reach, { fitness, others }: ElectionInputs): boolean {
   const holder = holderAmong(others);
-  return holder !== undefined && holder.fitness < fitness && shortfallOf(holder) < shortfallOf(reach);
+  return holder !== undefined && holder.fitness < fitness &&
+    connectivityPenaltyOf(holder) < connectivityPenaltyOf(reach);
 }
 
-function probesUntilUnused({ hasSmallFrames, selfId, others }: Ballot): number {
+function probesUntilUnused({ hasSmallFrames, selfId, others }: ElectionInputs): number {
   if (!hasSmallFrames) return UNUSED_PROBES;
   return SMALL_FRAMES_PROBES + PROBES_PER_RANK * others.filter(({ id }) => id < selfId).length;
 }
@@ -360,6 +365,6 @@ function probesOf({ unanswered, mac }: Watch): AddressEffect[] {
  * Returns the message that the floating address cannot be used, because a foreign machine with this MAC
  * address already has it.
  */
-export function strangerProblem(mac: string): string {
+export function addressConflictMessage(mac: string): string {
   return `another machine has it (MAC address ${mac})`;
 }

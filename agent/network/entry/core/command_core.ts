@@ -1,4 +1,4 @@
-import { type Ballot, elect, FITNESS, nextTerm, type Standing } from "./election.ts";
+import { elect, type ElectionInputs, type ElectionState, FITNESS, nextTerm } from "./election.ts";
 import { CHECK_MS, COMMAND_RETRY_MS, COMMAND_TIMEOUT_MS, UPDATE_MS } from "./limits.ts";
 import { Preemption } from "./preemption.ts";
 
@@ -11,7 +11,7 @@ export type CommandCall = { verb: "check" } | { verb: "update"; addresses: reado
  * over to a node on which it works.
  */
 export class CommandCore {
-  #standing: Standing = { fitness: FITNESS.unfit };
+  #standing: ElectionState = { fitness: FITNESS.unfit };
   #term: number | undefined;
   #running: CommandCall | undefined;
   #problem: string | undefined;
@@ -33,7 +33,7 @@ export class CommandCore {
   readonly #preemption = new Preemption();
 
   /** The election state that this node publishes to the others, as of the last tick. */
-  get standing(): Standing {
+  get standing(): ElectionState {
     return this.#standing;
   }
 
@@ -41,7 +41,7 @@ export class CommandCore {
    * Advances the election, and returns the call of the operator's program to start now, if any. `addresses`
    * are the public addresses of the nodes that accept clients, with this node's addresses first.
    */
-  tick(nowMs: number, ballot: Ballot, addresses: readonly string[]): CommandCall | undefined {
+  tick(nowMs: number, ballot: ElectionInputs, addresses: readonly string[]): CommandCall | undefined {
     const fitness = Math.min(
       ballot.fitness,
       this.#problem === undefined ? FITNESS.ready : FITNESS.lastResort,

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { CommandCore } from "./command_core.ts";
-import { type Ballot, elect, FITNESS } from "./election.ts";
+import { elect, type ElectionInputs, FITNESS } from "./election.ts";
 import { TICK_MS } from "./limits.ts";
 
-const ALONE: Ballot = { selfId: "b", fitness: FITNESS.ready, hasQuorum: true, others: [] };
+const ALONE: ElectionInputs = { selfId: "b", fitness: FITNESS.ready, hasQuorum: true, others: [] };
 
 /** Returns the seconds at which a core calls the program, which ends at once. */
 function callTimes(seconds: number, { problem, changeAt }: { problem?: string; changeAt?: number } = {}) {

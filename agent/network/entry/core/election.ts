@@ -22,7 +22,7 @@ export interface Reach {
 }
 
 /** The state that a node publishes for one ingress election. */
-export interface Standing extends Reach {
+export interface ElectionState extends Reach {
   /** The node's eligibility to own the ingress, a value of {@linkcode FITNESS}. */
   fitness: number;
   /** How much clients gain by connecting to this node, as computed by `affinityOf`. Absent if zero. */
@@ -46,7 +46,7 @@ export interface Standing extends Reach {
 }
 
 /** A node that takes part in an election. */
-export interface Candidate extends Standing {
+export interface Candidate extends ElectionState {
   id: string;
   isLive: boolean;
   /** Whether the node's agent was stopped on purpose. */
@@ -57,7 +57,7 @@ export interface Candidate extends Standing {
  * The inputs of one tick of an ingress election: everything that a node knows apart from the state machine's
  * own state.
  */
-export interface Ballot {
+export interface ElectionInputs {
   selfId: string;
   /** This node's general {@linkcode FITNESS}, which an individual election may lower. */
   fitness: number;
@@ -105,14 +105,16 @@ export type Role =
  * is more eligible or takes over by `Preemption`. There is no lease: having two owners for a moment damages
  * no data, and the higher term wins once the two see each other.
  */
-export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Role {
+export function elect(own: ElectionState, { selfId, hasQuorum, others }: ElectionInputs): Role {
   if (!hasQuorum) return { kind: "none" };
   const self = { id: selfId, isLive: true, ...own };
   const holder = holderAmong([self, ...others]);
   const [next] = [self, ...others].filter((each) =>
     each.isLive && each !== holder && each.fitness > FITNESS.unfit
   )
-    .sort((a, b) => shortfallOf(a) - shortfallOf(b) || b.fitness - a.fitness || compareTexts(a.id, b.id));
+    .sort((a, b) =>
+      connectivityPenaltyOf(a) - connectivityPenaltyOf(b) || b.fitness - a.fitness || compareTexts(a.id, b.id)
+    );
   if (holder === self) return { kind: "holder", hasSuccessor: next !== undefined };
   if (next !== self || own.term !== undefined) return { kind: "none" };
   const term = nextTerm(others);
@@ -139,7 +141,7 @@ export function nextTerm(others: readonly Candidate[]): number {
  * Reports whether a handover of the ingress is still in progress, so that the node with the election state
  * `own` must wait before stopping.
  */
-export function isHandingOver(own: Standing, { others }: Ballot): boolean {
+export function isHandingOver(own: ElectionState, { others }: ElectionInputs): boolean {
   if (own.term === undefined) return holderAmong(others)?.isPending === true;
   return others.some((each) => each.isLive && yieldsTo(own, each));
 }
@@ -148,12 +150,12 @@ export function isHandingOver(own: Standing, { others }: Ballot): boolean {
  * Returns a penalty score for a node's connectivity problems, or 0 if there are none. An unreachable router
  * outweighs any number of unreachable nodes. The score only ranks candidates, and never excludes a candidate.
  */
-export function shortfallOf({ router, unreached = [] }: Reach): number {
+export function connectivityPenaltyOf({ router, unreached = [] }: Reach): number {
   return (router === undefined ? 0 : MAX_UNREACHED + 1) + unreached.length;
 }
 
 /** Reports whether the ingress owner hands over to another node immediately. */
-function yieldsTo(holder: Standing, other: Standing): boolean {
+function yieldsTo(holder: ElectionState, other: ElectionState): boolean {
   return other.fitness > holder.fitness &&
-    (holder.fitness === FITNESS.unfit || shortfallOf(other) <= shortfallOf(holder));
+    (holder.fitness === FITNESS.unfit || connectivityPenaltyOf(other) <= connectivityPenaltyOf(holder));
 }

@@ -1,5 +1,12 @@
 import { compareTexts } from "../../../../runtime/lib/text.ts";
-import { type Ballot, type Candidate, FITNESS, holderAmong, shortfallOf, type Standing } from "./election.ts";
+import {
+  type Candidate,
+  connectivityPenaltyOf,
+  type ElectionInputs,
+  type ElectionState,
+  FITNESS,
+  holderAmong,
+} from "./election.ts";
 import { AFTER_SWITCH_TICKS, PREEMPTION_TICKS } from "./limits.ts";
 
 /**
@@ -23,7 +30,7 @@ export class Preemption {
    * Returns the ingress owner that this node should preempt now, if any. `own` is this node's election state.
    * Call this on every tick.
    */
-  tick(own: Standing, ballot: Ballot): Candidate | undefined {
+  tick(own: ElectionState, ballot: ElectionInputs): Candidate | undefined {
     const { selfId, hasSmallFrames, others } = ballot;
     const holder = own.affinity && own.term === undefined && !hasSmallFrames
       ? holderAmong(others)
@@ -48,7 +55,7 @@ export class Preemption {
  * Reports whether a node has a higher affinity than the ingress owner, and at least the same eligibility and
  * connectivity.
  */
-function outranks(node: Standing, holder: Standing): boolean {
+function outranks(node: ElectionState, holder: ElectionState): boolean {
   return (node.affinity ?? 0) > (holder.affinity ?? 0) && node.fitness > FITNESS.unfit &&
-    node.fitness >= holder.fitness && shortfallOf(node) <= shortfallOf(holder);
+    node.fitness >= holder.fitness && connectivityPenaltyOf(node) <= connectivityPenaltyOf(holder);
 }

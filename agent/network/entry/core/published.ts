@@ -1,7 +1,7 @@
 import { isIP } from "node:net";
 import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
-import { type Candidate, holderAmong, type Standing } from "./election.ts";
+import { type Candidate, type ElectionState, holderAmong } from "./election.ts";
 import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 
 /**
@@ -16,7 +16,7 @@ export const COMMAND = "command";
  */
 export interface PublishedEntry {
   /** The node's state in each election, by floating address or {@linkcode COMMAND}. */
-  standings: Readonly<Record<string, Standing>>;
+  standings: Readonly<Record<string, ElectionState>>;
   /** The node's public addresses, for `--entry-command`. Empty if the node accepts no clients. */
   addresses: readonly string[];
   /** For `--entry-command`: whether the node should get clients only if no other node can serve them. */
@@ -116,7 +116,7 @@ export function parseEntry(text: string | undefined): PublishedEntry | undefined
 
 function parseStanding(
   { fitness, affinity, term, isPending, mac, keptBy, problem, router, unreached }: Record<string, unknown>,
-): Standing {
+): ElectionState {
   return {
     fitness: typeof fitness === "number" ? fitness : 0,
     affinity: Number.isSafeInteger(affinity) ? affinity as number : undefined,

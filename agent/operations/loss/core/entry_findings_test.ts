@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
-import type { Standing } from "../../../network/entry/core/election.ts";
+import type { ElectionState } from "../../../network/entry/core/election.ts";
 import { type DomainAddresses, entryFindings } from "./entry_findings.ts";
 import type { NodeInfo } from "./snapshot.ts";
 
 const FLOATING = "10.0.0.100", HOLDER = { fitness: 2, term: 1 }, STANDBY = { fitness: 2 };
 
 /** Returns the findings for nodes n1, n2, … with these standings. The holder's machine has the floating address. */
-function lines(nodes: Record<string, Standing>[], domains: DomainAddresses[] = []): string[] {
+function lines(nodes: Record<string, ElectionState>[], domains: DomainAddresses[] = []): string[] {
   const infos = nodes.map((standings, at) =>
     fake<NodeInfo>({
       id: `n${at + 1}`,
@@ -43,7 +43,7 @@ Deno.test("check names the holder, and warns if no other node can take over", ()
 });
 
 Deno.test("check says what a node does not reach, but accepts a LAN without a router", () => {
-  const warnings = (holder: Partial<Standing>, standby: Partial<Standing>) =>
+  const warnings = (holder: Partial<ElectionState>, standby: Partial<ElectionState>) =>
     lines([{ [FLOATING]: { ...HOLDER, ...holder } }, { [FLOATING]: { ...STANDBY, ...standby } }]).slice(1)
       .join();
   assert.match(warnings({}, { router: "none" }), /^warning 10.0.0.100: on n2, this LAN has no default route/);
@@ -65,7 +65,7 @@ Deno.test("a failing program is a warning on a standby node, and critical on the
 });
 
 Deno.test("check warns of a domain that leads to only one of several machines", () => {
-  const warning = (nodes: Record<string, Standing>[], ipv4: string[], ipv6: string[] = []) =>
+  const warning = (nodes: Record<string, ElectionState>[], ipv4: string[], ipv6: string[] = []) =>
     lines(nodes, [{ domain: "shop.test", ipv4, ipv6 }]).find((line) => line.includes("shop.test"));
   const floating = [{ [FLOATING]: HOLDER }, { [FLOATING]: STANDBY }];
   assert.match(warning([{}, {}], ["10.0.0.2"])!, /^warning shop.test: it resolves only to n2 \(10.0.0.2\)/);
