@@ -5,14 +5,14 @@ import { headerLines } from "../rules/header_rules.ts";
 import type { Header } from "../rules/path_rule.ts";
 
 /**
- * ALPN protocol of connections between proxies (RFC 7301). Its version covers the handshake and the multiplexed session
- * after it.
+ * ALPN protocol name of connections between proxies (RFC 7301). The version number applies to both the
+ * handshake and the multiplexed session that follows.
  */
 export const HOP_ALPN = "hypercore-proxy/4";
 /**
- * DNS subject alternative name of every node's certificate. Peers verify it, because their TLS client accepts certificates of
- * public certificate authorities in addition to the pinned one. These authorities cannot issue a certificate for this internal
- * name.
+ * DNS subject alternative name in every node's certificate. Peers verify this name, because the TLS client
+ * trusts public certificate authorities in addition to the pinned certificate, and no public authority can
+ * issue a certificate for this internal name.
  */
 export const HOP_SERVER_NAME = "node.hypercore.internal";
 
@@ -24,19 +24,23 @@ export interface HopField extends Origin {
   hostPort: number;
   /** Whether the forwarding node requests a raw connection to the workload (tunnel) instead of a response. */
   isTunnel?: boolean;
-  /** Version of the protections under which the request was admitted; absent if there were none. */
+  /**
+   * Version of the route's protections (password and allow list) that the forwarding node has applied. Absent
+   * if the route has no protections.
+   */
   protections?: string;
 }
 
 /**
- * Interim response by which a node asks for the body of a forwarded request, once it has a connection to the workload. Until then the
- * forwarding node leaves the body with the client, so that a refused request can be sent elsewhere.
+ * Interim response with which the receiving node asks for the body of a forwarded request, once it has
+ * connected to the workload. Until then, the forwarding node does not read the body from the client, so that
+ * a refused request can be sent elsewhere.
  */
 export const HOP_READY = new TextEncoder().encode("HTTP/1.1 100 Continue\r\nHypercore-Hop: ready\r\n\r\n");
 
 /**
- * Encodes the properties of a forwarded request as header lines: `Hypercore-Hop`, and `X-Forwarded-*` for a host or port that a
- * trusted proxy supplied, and `X-Forwarded-Set-*` for the overrides.
+ * Encodes the metadata of a forwarded request as header lines: `Hypercore-Hop`, `X-Forwarded-*` for a host or
+ * port that a trusted proxy supplied, and `X-Forwarded-Set-*` for the header overrides of a rule.
  */
 export function hopLine(
   { id, hostPort, clientAddress, scheme, host, port, overrides = [], isTunnel, protections }: HopField,
@@ -48,7 +52,10 @@ export function hopLine(
     (port === hostPort ? "" : `X-Forwarded-Port: ${port}\r\n`);
 }
 
-/** Returns the overrides that {@linkcode hopLine} has encoded. `fields` are those of a request from another node, by lower-case name. */
+/**
+ * Decodes the header overrides that {@linkcode hopLine} has encoded. `fields` are the header fields of a
+ * request from another node, by lower-case name.
+ */
 export function parseOverrides(fields: ReadonlyMap<string, string>): Header[] {
   return [...fields].filter(([name]) => name.startsWith("x-forwarded-set-"))
     .map(([name, value]) => ({ name: name.replace("set-", ""), value }));

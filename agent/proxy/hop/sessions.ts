@@ -19,8 +19,8 @@ import type { WindowBudget } from "./mux/windows.ts";
 export const STREAMS_BEFORE_NEXT = 64;
 
 /**
- * Maximum number of attempts to open a session for a stream. A session can end before the stream is opened on it. If all fail,
- * the request gets 502.
+ * Maximum number of attempts to open a session for a new stream. Several attempts may be needed, because a
+ * session can close before the stream is opened. If all attempts fail, the request gets 502.
  */
 export const MAX_DIALS = 3;
 /** Retry delay after a failed attempt to open an additional session, milliseconds. */
@@ -40,9 +40,12 @@ export interface HopSessionsOptions {
 
 const REVOKED = "the node or its certificate was revoked";
 
-/** State that all nodes of a pool share. */
+/** State of a session pool that is shared by all of the pool's {@linkcode Peer} objects. */
 interface Shared {
-  /** All open sessions, including those with removed nodes, each with its node. */
+  /**
+   * Maps every open session to the remote node. Includes sessions with nodes that were removed from the
+   * routes.
+   */
   readonly nodeOf: Map<KeptSession, HopPeer>;
   onGoingAway(): void;
 }
@@ -60,7 +63,7 @@ export class HopSessions {
   constructor(private readonly options: HopSessionsOptions) {}
 
   /**
-   * Opens a stream to a node's proxy. Throws the exceptions of {@linkcode HopDialer.dial}, or the reason of
+   * Opens a stream to a node's proxy. Throws the errors of {@linkcode HopDialer.dial}, or the abort reason of
    * `signal`.
    */
   async open(upstream: PeerUpstream, signal: AbortSignal): Promise<MuxStream> {
@@ -81,14 +84,20 @@ export class HopSessions {
     }
   }
 
-  /** Closes the sessions with nodes that are no longer members or have another certificate, including open streams. */
+  /**
+   * Closes all sessions, including open streams, with nodes that are no longer members or whose certificate
+   * has changed.
+   */
   closeRevoked(): void {
     for (const [{ session }, node] of this.#shared.nodeOf) {
       if (!this.options.members.has(node)) session.fail(new Error(REVOKED));
     }
   }
 
-  /** Closes the sessions that were opened from an address which this node no longer has, including open streams. */
+  /**
+   * Closes all sessions, including open streams, that were opened from a local address that this node no
+   * longer has.
+   */
   closeFrom(address: string): void {
     for (const { session, localHost } of this.#shared.nodeOf.keys()) {
       if (localHost === address) session.fail(new Error("this node has another address now"));
@@ -96,7 +105,10 @@ export class HopSessions {
   }
 }
 
-/** Returns the connection-pool key of a node's proxy. It has the node's id, because a session proves only one. */
+/**
+ * Returns the connection-pool key of a node's proxy. The key includes the node id, because a session
+ * authenticates only that one node, even if another node later uses the same address.
+ */
 export function keyOfPeer({ node, hostname, port }: PeerUpstream): string {
   return `peer ${node} ${hostname} ${port}`;
 }
@@ -124,7 +136,8 @@ class Peer {
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
       const { session } = await untilAborted(this.#dial(), signal);
-      // A session that earlier requests have filled is no failure. Otherwise, a burst of one client would fail the requests behind it.
+      // If earlier requests have already filled the new session, that does not count as a failed attempt.
+      // Otherwise one client's burst would fail the requests queued behind it.
       if (session.streams < MAX_STREAMS) dialled++;
     }
   }
@@ -171,7 +184,7 @@ class Peer {
 
   #keep({ conn, peer }: Dialled): KeptSession {
     const { nodeOf, onGoingAway } = this.shared;
-    // Checked after the handshake, during which the node may have been revoked.
+    // Checks the membership again, because the node may have been revoked during the handshake.
     if (!this.options.members.has(peer)) {
       this.options.closer.end(conn);
       throw new Error(REVOKED);
@@ -190,7 +203,7 @@ class Peer {
   }
 }
 
-/** A session that closes after its idle timeout, or when its node is removed. */
+/** A pooled session that closes after an idle timeout, or when the remote node is removed. */
 class KeptSession implements Watched {
   deadlineMs = Infinity;
   readonly session: MuxSession;
@@ -218,7 +231,7 @@ class KeptSession implements Watched {
     this.deadlineMs = deadlines.nowMs + limits.upstreamIdleTimeoutMs;
   }
 
-  /** IP address of this node's end. */
+  /** Local IP address of the session's connection. */
   get localHost(): string {
     return (this.conn.localAddr as Deno.NetAddr).hostname;
   }
@@ -234,7 +247,7 @@ class KeptSession implements Watched {
     this.#onChange();
   }
 
-  /** Closes the session after its idle timeout. */
+  /** Closes the session when the idle timeout expires. */
   onDeadline(): void {
     this.session.fail(new Error("the connection was idle for too long"));
   }
@@ -244,7 +257,7 @@ class KeptSession implements Watched {
     const { failure, streams, isGoingAway } = this.session;
     if (failure) {
       deadlines.remove(this);
-      closer.end(this.conn); // on a blocked link a write may be pending
+      closer.end(this.conn); // uses the closer, because a write may still be pending on a blocked link
       this.callbacks.onEnd();
       return;
     }

@@ -14,7 +14,7 @@ import { HOP_SERVER_NAME } from "./protocol.ts";
 
 /** Cluster key of test nodes. */
 export const HOP_KEY = "00".repeat(32);
-/** Ids of the nodes that every test node takes for members. They have the same certificate. */
+/** Ids of the nodes that every test node accepts as members. All of them share one certificate. */
 const MEMBERS = ["node", "a", "b", "c", "one", "two", "near", "far", "me", "dead", "hung"];
 let sharedCertificate: ReturnType<typeof makeNodeCertificate> | undefined;
 
@@ -43,7 +43,7 @@ export async function makeNodeCertificate(): Promise<{ cert: string; key: string
 
 export interface TestNodeOptions extends Partial<ProxyOptions>, SiteSettings {
   node?: string;
-  /** Loopback address of the node. Each node of a test needs its own. */
+  /** Loopback address of the node. Each node in a test needs a different address. */
   address?: string;
   /** Host port of the workload; the same on all nodes. */
   port?: number;

@@ -24,20 +24,26 @@ import { latin1 } from "./bytes.ts";
 import type { Connection } from "../io/accepting.ts";
 
 const CONSUMED = -1;
-/** Statuses with which well-formed requests are refused, so that their connection can serve the next one. */
+/**
+ * Statuses that reject a well-formed request. After such a response, the connection can serve the next
+ * request.
+ */
 const PARSED_REFUSALS = [401, 403, 404, 421];
 
 type Phase = "idle" | "head" | "exchange" | "body" | "answered" | "linger";
 
-/** A copy of a request for further attempts: its head as the client has sent it, and its body if that has left the connection's buffer. */
+/**
+ * A copy of a request that is kept for retries. It has the head as the client sent it, plus the body if the
+ * body is no longer in the connection's buffer.
+ */
 interface KeptRequest {
   buffer: Uint8Array;
   headEnd: number;
 }
 
 /**
- * An HTTP/1.x client connection. Forwards its requests sequentially and streams their bodies. A read is always pending, so that a
- * disconnect is detected while a request is served.
+ * An HTTP/1.x client connection. Forwards the client's requests one after another, and streams the bodies. A
+ * read is always pending, so that a disconnect is detected while a request is being served.
  */
 export class Http1Connection implements Connection, Watched {
   deadlineMs = Infinity;
@@ -107,8 +113,8 @@ export class Http1Connection implements Connection, Watched {
   }
 
   /**
-   * Drains the connection: closes it after the current request. A new connection stays open for a grace period, because its first
-   * request may be in flight.
+   * Drains the connection, which then closes after the current request. A new connection stays open for a
+   * grace period, because the first request may be in flight.
    */
   drain(): void {
     this.#draining = true;
@@ -122,7 +128,7 @@ export class Http1Connection implements Connection, Watched {
     if (this.isIdle) this.#end();
     else if (this.#phase === "exchange" && this.#exchange?.connection?.closed === false) {
       this.#exchange.timeOut();
-      this.#linger(); // the exchange cannot end while the client blocks the write of an interim response
+      this.#linger(); // sets a deadline, because the exchange cannot finish while the client blocks the write of an interim response
     } else this.cut();
   }
 
@@ -151,7 +157,8 @@ export class Http1Connection implements Connection, Watched {
     this.deadlineMs = Infinity;
     if (this.#phase === "head") this.#expire();
     else if (this.#phase === "answered" && this.#exchange?.connection) {
-      // The workload has stopped reading the request. Closing its connection makes the next write fail, which ends the wait.
+      // The workload has stopped reading the request. Closing the connection to the workload makes the next
+      // write fail, which ends the wait.
       this.#exchange.drop();
       this.#linger();
     } else this.close();
@@ -165,7 +172,11 @@ export class Http1Connection implements Connection, Watched {
     this.#accept = "";
   }
 
-  /** Lets a failed request wait, and forwards it again. Throws if it may not wait. Forwarded requests wait on the client's node. */
+  /**
+   * Holds a failed request until the workload is available again, then retries it. Rethrows the error if the
+   * request may not wait. A request from another node's proxy never waits here, because it waits on the node
+   * that the client connected to.
+   */
   async #repeat(error: unknown): Promise<boolean> {
     if (!mayWait(error) || this.#client.hop || this.#closed) throw error;
     const { source } = this;
@@ -177,8 +188,9 @@ export class Http1Connection implements Connection, Watched {
     this.#accept = acceptField(kept.buffer, kept.headEnd);
     this.#client.place?.assign(client, error.retry.workload);
     this.#phase = "exchange";
-    this.deadlineMs = Infinity; // the wait has its own timeout
-    // A half-close looks like a disconnect, after which the client may send the request again. Only a safe one may outlast that.
+    this.deadlineMs = Infinity; // the wait has a separate timeout
+    // A half-close looks like a disconnect, after which the client may resend the request. So only a safe
+    // request without a body keeps waiting after a half-close.
     const isSafe = request.isSafe && !request.hasBody;
     this.#wait = new Wait(this.#context.waiting, { client, bytes, source: isSafe ? undefined : source });
     return await this.#wait.repeat(
@@ -187,7 +199,10 @@ export class Http1Connection implements Connection, Watched {
     );
   }
 
-  /** Removes the head of a request that has got no route from the connection's buffer. */
+  /**
+   * Removes the head of a request that could not be routed from the connection's buffer, and returns a copy
+   * for retries.
+   */
   #takeHead(): KeptRequest {
     const buffer = this.source.buffer.slice(this.source.start, this.#requestEnd);
     this.source.start = this.#requestEnd;
@@ -207,7 +222,10 @@ export class Http1Connection implements Connection, Watched {
     return await this.#answer(error);
   }
 
-  /** Forwards the next request, or one that has waited. Reports whether the connection can serve another one. */
+  /**
+   * Forwards the next request on the connection, or retries the request `kept`. Returns whether the
+   * connection can serve another request.
+   */
   async #forwardOne(kept?: KeptRequest): Promise<boolean> {
     const { limits, counters, buffers, accessLog } = this.#context;
     const request = this.#request;
@@ -241,7 +259,8 @@ export class Http1Connection implements Connection, Watched {
     const bodyBytes = isWhole ? request.contentLength : 0;
     const length = headLength + bodyBytes;
     if (isWhole) putBytes(out, headLength, source.buffer, headEnd, headEnd + bodyBytes);
-    // The next read may overwrite the client's own head, which another admission would need.
+    // Saves a copy of the original request head, because the next read may overwrite it, and a retry needs it
+    // to apply the rules again.
     putBytes(out, length, source.buffer, source.start, headEnd);
     source.start = headEnd + bodyBytes;
     this.#requestEnd = CONSUMED;
@@ -289,10 +308,13 @@ export class Http1Connection implements Connection, Watched {
     }
   }
 
-  /** Applies the rules of the request's host name. No read is pending meanwhile, so the head stays in its place in the buffer. */
+  /**
+   * Applies the rules of the request's host name. No read is pending meanwhile, so the request head does not
+   * move in the buffer.
+   */
   async #admit(buffer: Uint8Array): Promise<Admission> {
     this.#phase = "exchange";
-    this.deadlineMs = Infinity; // the check of a password has its own timeout
+    this.deadlineMs = Infinity; // the password check has a separate timeout
     const admission = await this.#router.admit(this.#request, buffer);
     if (this.#closed) throw new DOMException("The client is gone", "AbortError");
     return admission;
@@ -349,7 +371,8 @@ export class Http1Connection implements Connection, Watched {
   }
 
   readonly #onWatched = () => {
-    // No grace period for a half-close from another node, because its proxy has already applied one.
+    // A half-close from another node gets no grace period, because that node's proxy has already applied the
+    // grace period.
     if (this.source.ended) {
       this.#exchange?.clientEnded(this.#client.hop ? 0 : this.#context.limits.halfCloseGraceMs);
     }
@@ -426,7 +449,7 @@ export class Http1Connection implements Connection, Watched {
         });
         await chunking?.end();
         if (!exchange.sent) {
-          this.#phase = "answered"; // the wait for the rest of the request ends if that pauses for the linger timeout
+          this.#phase = "answered"; // waits for the rest of the request body, unless the body stalls for the linger timeout
           this.#touch();
           await exchange.sending;
         }
@@ -455,7 +478,8 @@ export class Http1Connection implements Connection, Watched {
     await tunnel({ conn: this.conn, source: this.source }, { conn, source }, (bytes, direction) => {
       if (direction === "in") this.#context.counters.bytesIn += bytes;
       else this.#tally.sent(bytes);
-      // No bytes: the workload has closed the connection. The client gets the last data, and must then notice the end.
+      // Zero bytes means that the workload has closed the connection. The linger timeout then gives the
+      // client time to read the last data and close too.
       if ((bytes === 0) === (this.deadlineMs === Infinity)) this.#linger();
     });
     this.#isMoving = false;
@@ -490,7 +514,7 @@ export class Http1Connection implements Connection, Watched {
     if (goesOn) this.source.start = next;
     this.#tally.status = status;
     this.#phase = goesOn ? "body" : "linger";
-    this.deadlineMs = Infinity; // the client is not to blame for the time of rendering
+    this.deadlineMs = Infinity; // the time to render the error page must not count against the client's timeout
     const response = await ownResponse(failure, this.#accept);
     if (this.#client.hop && failure.hop) response.headers.set("Hypercore-Hop", failure.hop);
     if (!goesOn) response.headers.set("Connection", "close");

@@ -18,7 +18,7 @@ const NO_CONTENT: Framing = { kind: "none" };
 const CHUNKED: Framing = { kind: "chunked" };
 const UNTIL_CLOSE: Framing = { kind: "until-close" };
 
-/** Returns the framing of a response's body. `isHead`: whether it answers a HEAD request. */
+/** Returns the framing of a response's body. `isHead` says whether the request was a HEAD request. */
 export function framingOf(response: ResponseHead, isHead: boolean): Framing {
   if (isHead || response.status === 204 || response.status === 304) return NO_CONTENT;
   if (response.chunked) return CHUNKED;
@@ -28,7 +28,7 @@ export function framingOf(response: ResponseHead, isHead: boolean): Framing {
 
 export interface ContentOptions {
   limits: ProxyLimits;
-  /** Whether to preserve the chunk framing of chunked bodies. If false, they are decoded. */
+  /** Whether to preserve the chunk framing of chunked bodies. If false, chunked bodies are decoded. */
   raw: boolean;
   /**
    * Maximum size of a chunked body, bytes. Larger bodies are rejected with status 413. For bodies that have a Content-Length, the
@@ -172,7 +172,7 @@ const SEMICOLON = 59;
 
 enum State {
   Size,
-  /** White space after the size, which some servers send. */
+  /** Parser state: in the white space after the chunk size, which some servers send. */
   Padding,
   Extension,
   SizeLf,

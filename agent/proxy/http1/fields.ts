@@ -3,7 +3,7 @@ import { HttpError } from "../http_error.ts";
 
 /** Kinds of header fields, by how the proxy handles them. */
 export const Field = {
-  /** Any other end-to-end field: forwarded unchanged. */
+  /** Any other end-to-end header field. It is forwarded unchanged. */
   Other: 0,
   Host: 1,
   ContentLength: 2,
@@ -12,17 +12,20 @@ export const Field = {
   Upgrade: 5,
   Te: 6,
   Expect: 7,
-  /** Hop-by-hop (RFC 9110 §7.6.1): dropped. */
+  /** A hop-by-hop header field (RFC 9110 §7.6.1). It is dropped. */
   HopByHop: 8,
-  /** Identifies the client: removed from requests and set by the proxy. */
+  /**
+   * A header field that identifies the client, such as `X-Forwarded-For`. It is removed from requests and set
+   * by the proxy.
+   */
   Forwarding: 9,
   /** Internal header of requests and responses between the proxies of two nodes. Removed from all other messages. */
   Hop: 10,
 } as const;
 
 /**
- * Internal header between the proxies of two nodes, in lower case. In a request it identifies the client, in an error response it
- * contains the reason.
+ * Lower-case name of the internal header between the proxies of two nodes. In a request, the header
+ * identifies the client. In an error response, it contains the reason.
  */
 export const HOP_FIELD = "hypercore-hop";
 /** Value of `contentLength` if the field is absent. */
@@ -51,8 +54,9 @@ export class Fields {
   protected words: Int32Array<ArrayBuffer> = new Int32Array(32 * WORDS_PER_FIELD);
   protected sawTransferEncoding = false;
   /**
-   * Whether to parse leniently, as RFC 9112 permits: accept lines that end with LF only (§2.2), white space before the colon (§5.1)
-   * and folded lines (§5.2). Only set for responses, because a malformed response affects only the workload's own clients.
+   * Whether to parse leniently, as RFC 9112 permits: accept lines that end with LF only (§2.2), white space
+   * before the colon (§5.1) and folded lines (§5.2). Only set for responses, because a malformed response
+   * affects only the workload's own clients.
    */
   protected readonly isLenient: boolean = false;
   /** Whether the lines must be normalized before forwarding, because some end with LF only or have white space before the colon. */
@@ -172,14 +176,14 @@ export class Fields {
     this.words[i * WORDS_PER_FIELD] = Field.HopByHop;
   }
 
-  /** Excludes the fields whose names pass a test from forwarding. */
+  /** Excludes from forwarding every field whose name satisfies `test`. */
   omitNamed(buffer: Uint8Array, test: (name: string) => boolean): void {
     for (let i = 0; i < this.count; i++) {
       if (test(latin1(buffer, this.nameStart(i), this.nameEnd(i)))) this.omit(i);
     }
   }
 
-  /** Excludes the fields of a kind from forwarding, except for the first `kept` ones. */
+  /** Excludes all fields of the given kind from forwarding, except for the first `kept` occurrences. */
   protected drop(kind: number, kept: number): void {
     for (let i = 0; i < this.count; i++) {
       if (this.kind(i) === kind && --kept < 0) this.omit(i);
@@ -281,7 +285,10 @@ function isBlank(code: number): boolean {
   return code === SPACE || code === TAB;
 }
 
-/** Throws unless only spaces follow the value of a framing field. Its line is forwarded as it is, and parsers disagree about others. */
+/**
+ * Throws unless only spaces follow the value of Content-Length or Transfer-Encoding. The line is forwarded
+ * unchanged, and HTTP parsers disagree about other trailing white space.
+ */
 function checkPadding(buffer: Uint8Array, at: number): void {
   while (buffer[at] === SPACE) at++;
   if (isBlank(buffer[at])) throw new HttpError(400, "malformed Content-Length or Transfer-Encoding");
@@ -313,30 +320,30 @@ function lower(code: number): number {
 export function classify(buffer: Uint8Array, start: number, end: number): number {
   const is = (word: string) => equalsIgnoreCase(buffer, start, end, word);
   switch (buffer[start] | 32) {
-    case 99: // c
+    case 99: // names that start with "c"
       if (end - start === 10) return is("connection") ? Field.Connection : Field.Other;
       return end - start === 14 && is("content-length") ? Field.ContentLength : Field.Other;
-    case 101: // e
+    case 101: // names that start with "e"
       return is("expect") ? Field.Expect : Field.Other;
-    case 102: // f
+    case 102: // names that start with "f"
       return is("forwarded") ? Field.Forwarding : Field.Other;
-    case 104: // h
+    case 104: // names that start with "h"
       if (is("http2-settings")) return Field.HopByHop;
       if (is(HOP_FIELD)) return Field.Hop;
       return is("host") ? Field.Host : Field.Other;
-    case 107: // k
+    case 107: // names that start with "k"
       return is("keep-alive") ? Field.HopByHop : Field.Other;
-    case 112: // p
+    case 112: // names that start with "p"
       if (end - start < 16) return Field.Other;
       return is("proxy-connection") || is("proxy-authenticate") || is("proxy-authorization")
         ? Field.HopByHop
         : Field.Other;
-    case 116: // t
+    case 116: // names that start with "t"
       if (end - start === 2) return is("te") ? Field.Te : Field.Other;
       return end - start === 17 && is("transfer-encoding") ? Field.TransferEncoding : Field.Other;
-    case 117: // u
+    case 117: // names that start with "u"
       return is("upgrade") ? Field.Upgrade : Field.Other;
-    case 120: // x
+    case 120: // names that start with "x"
       return isForwarding(buffer, start, end) ? Field.Forwarding : Field.Other;
     default:
       return Field.Other;

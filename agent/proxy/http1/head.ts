@@ -42,8 +42,8 @@ export class RequestHead extends Fields {
   }
 
   /**
-   * Returns the offset at which the next request starts if the head ends at `headEnd` and the data at `end`; -1 if the body is not
-   * complete.
+   * Returns the offset at which the next request starts, or -1 if the body is not completely buffered.
+   * `headEnd` is the end of this request's head, and `end` is the end of the buffered data.
    */
   next(headEnd: number, end: number): number {
     const next = headEnd + Math.max(0, this.contentLength);
@@ -118,7 +118,7 @@ export class RequestHead extends Fields {
     if (at - start > maxBytes) throw new HttpError(414, `the request line is longer than ${maxBytes} bytes`);
     if (at === this.targetStart || buffer[at] !== SPACE) throw new HttpError(400, "malformed request target");
     at++;
-    // "HTTP/1.x" CR LF
+    // Matches the bytes "HTTP/1.x" followed by CR LF.
     const isHttp = buffer[at] === 72 && buffer[at + 1] === 84 && buffer[at + 2] === 84 &&
       buffer[at + 3] === 80 &&
       buffer[at + 4] === 47 && buffer[at + 6] === 46 && buffer[at + 8] === CR && buffer[at + 9] === LF;

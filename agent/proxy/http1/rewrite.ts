@@ -17,13 +17,16 @@ export interface Origin {
   port: number;
   /** Host that the client requested, as reported by a trusted proxy. If absent, the Host field applies. */
   host?: string;
-  /** `X-Forwarded-*` fields that a rule sets, or with an empty value removes. Only the workload sees them: no proxy acts on them. */
+  /**
+   * `X-Forwarded-*` fields that a rule sets, or removes if the value is empty. They are only passed to the
+   * workload, and no proxy acts on them.
+   */
   overrides?: readonly Header[];
 }
 
 /**
- * Returns the `X-Forwarded-*`, `X-Real-IP` and `Forwarded` (RFC 7239) lines that describe a client. Their values need no escaping: the host was
- * validated and contains no quotes or control characters.
+ * Returns the `X-Forwarded-*`, `X-Real-IP` and `Forwarded` (RFC 7239) lines that describe a client. The
+ * values need no escaping, because the host was validated and contains no quotes or control characters.
  */
 export function forwardingFields(origin: Origin, host: string): string {
   const { clientAddress, scheme, port, overrides = [] } = origin;
@@ -36,7 +39,10 @@ export function forwardingFields(origin: Origin, host: string): string {
   return editLines(lines, replacing(overrides));
 }
 
-/** Writes the request head for the upstream into `out`, which must be large enough. Returns its length. `target` replaces that of `head`. */
+/**
+ * Writes the request head for the upstream into `out`, which must be large enough. Returns the number of
+ * bytes written. `options.target`, if set, replaces the request target.
+ */
 export function rewriteRequest(
   out: Uint8Array,
   buffer: Uint8Array,
@@ -98,7 +104,10 @@ export function rewriteRequest(
   }
 }
 
-/** Writes the response head for the client into `out`, which must be large enough. Returns its length. */
+/**
+ * Writes the response head for the client into `out`, which must be large enough. Returns the number of bytes
+ * written.
+ */
 export function rewriteResponse(
   out: Uint8Array,
   buffer: Uint8Array,

@@ -13,7 +13,7 @@ import { type HeaderEdits, headerLines } from "../rules/header_rules.ts";
 import type { Upstream } from "../types.ts";
 
 const NOTHING = new Uint8Array(0);
-/** Differs from the forwarding fields of every request. */
+/** Sentinel that never equals the forwarding fields of a request, so that the cached result is not reused. */
 const NOT_CACHED = "-";
 
 /**
@@ -24,13 +24,16 @@ export class Http1Router {
   #host = "";
   #authority: Authority = { hostname: "", label: "" };
   #forwarding = NOTHING;
-  /** Lines to add to the last request for any upstream: those of its rule, and Host if it is an HTTP/1.0 request without one. */
+  /**
+   * Header lines to add to the last request, whatever the upstream: the lines from the matching rule, and a
+   * Host line for an HTTP/1.0 request that has none.
+   */
   #ownLines = "";
   /** Value of the `Hypercore-Hop` header in the last request. */
   #hop = "";
   /** Forwarding fields of the last request from a trusted proxy or another node, one per line. */
   #fields = "";
-  /** The trusted proxies by which these fields were read. */
+  /** The set of trusted proxies that was in force when `#fields` was interpreted. */
   #readBy?: TrustedProxies;
   #origin: HopField;
   #hopLine = NOTHING;
@@ -53,7 +56,10 @@ export class Http1Router {
     return route;
   }
 
-  /** Applies the rules of its host name to the request for which {@linkcode route} has returned none. Throws like {@linkcode admit}. */
+  /**
+   * Applies the host name's rules to the request for which {@linkcode route} has just returned undefined.
+   * Throws like the function `admit` in rules/admission.ts.
+   */
   async admit(head: RequestHead, buffer: Uint8Array): Promise<Admission> {
     const { context, client } = this;
     const origin = this.#origin;
@@ -123,8 +129,10 @@ export class Http1Router {
   }
 
   /**
-   * Omits the fields of a response that its rule replaces. Returns the lines to add: those of the rule, the cookie of a sticky service, and
-   * Strict-Transport-Security. If the workload or the rule has its own, that takes precedence, because it comes first (RFC 6797 §8.1).
+   * Removes the response fields that the matching rule replaces, and returns the header lines to add: the
+   * rule's headers, the cookie of a sticky service, and Strict-Transport-Security. If the workload or the
+   * rule also sets Strict-Transport-Security, that field takes precedence, because it comes first (RFC 6797
+   * §8.1).
    */
   editResponse(route: ChosenRoute, head: ResponseHead, buffer: Uint8Array): string {
     if (this.client.hop) return "";
@@ -174,8 +182,9 @@ export class Http1Router {
   }
 
   /**
-   * Returns the route of a request that another node has forwarded. Throws 421 if the workload has no container on this node,
-   * because such requests are not forwarded again, or if the other node has not applied its protections.
+   * Returns the route of a request that another node has forwarded. Throws 421 if the workload has no
+   * container on this node, because a request is never forwarded twice. Also throws 421 if the other node has
+   * not applied the route's current password and allow list.
    */
   #localRoute(): ChosenRoute {
     const { id, hostPort, isTunnel, protections } = this.#origin;
@@ -206,7 +215,10 @@ function forwardingLines(head: RequestHead, buffer: Uint8Array): string {
   return text;
 }
 
-/** Returns the values of {@linkcode forwardingLines} by name; those of repeated fields are joined by commas. */
+/**
+ * Parses the result of {@linkcode forwardingLines} into values by name. The values of a repeated field are
+ * joined with commas.
+ */
 function fieldsOf(lines: string): Map<string, string> {
   const fields = new Map<string, string>();
   for (const line of lines.split("\n").slice(1)) {

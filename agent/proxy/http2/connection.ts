@@ -46,7 +46,10 @@ export class Http2Connection implements Connection, Watched {
   readonly #client: ClientInfo;
   readonly #refusal: HttpError;
   readonly #streams = new Set<Http2Stream>();
-  /** One place for each stream, and one for the file descriptors of Deno's server. */
+  /**
+   * The connection's slots in the stream pool: one for each stream, and one for the file descriptors of
+   * Deno's server.
+   */
   readonly #places: StreamPlaces;
   readonly #closing = new AbortController();
   #server?: Http2Server;
@@ -54,7 +57,7 @@ export class Http2Connection implements Connection, Watched {
   #inner?: Http2WorkloadConn;
   #served = false;
   #draining = false;
-  /** Whether the requests in progress were ended because the drain took too long. */
+  /** Whether the requests in progress were aborted because the drain took too long. */
   #isOverdue = false;
   #resets = 0;
   #resetsSinceMs = 0;
@@ -92,11 +95,13 @@ export class Http2Connection implements Connection, Watched {
         { conn, source: inner },
         () => {
           this.#count();
-          // Restarts the idle timeout, because the end of a response may still be in transit after its stream has ended.
+          // Restarts the idle timeout, because the last bytes of a response may still be in transit after the
+          // stream has finished.
           if (this.#served && this.isIdle) this.deadlineMs = this.#idleDeadline();
         },
       );
-      // The buffers are not released after a failure, because one direction may still be writing from its buffer.
+      // The buffers are released only on success. After a failure, a write from one of the buffers may still
+      // be pending.
       inner.release();
       this.source.release();
     } finally {
@@ -105,7 +110,10 @@ export class Http2Connection implements Connection, Watched {
     }
   }
 
-  /** Drains the connection: sends GOAWAY, so that the client opens no new streams, and closes it after the open ones. */
+  /**
+   * Drains the connection: sends GOAWAY, so that the client opens no new streams, and closes the connection
+   * once the open streams have finished.
+   */
   drain(): void {
     if (this.#draining) return;
     this.#draining = true;
@@ -113,8 +121,8 @@ export class Http2Connection implements Connection, Watched {
   }
 
   /**
-   * Closes the connection; responses that are already written are still delivered. If the connection is draining, requests that wait
-   * for their workload first get 504.
+   * Closes the connection. Responses that are already written are still delivered. If the connection is
+   * draining, requests that are still waiting for a workload first get 504.
    */
   close(): void {
     const { deadlines, limits } = this.#context;
@@ -149,8 +157,9 @@ export class Http2Connection implements Connection, Watched {
   }
 
   /**
-   * Drains an idle connection, so that the client knows whether a request that it has just sent was processed. If the client has not
-   * closed it by the next deadline, closes it.
+   * On a timeout, an idle connection is drained first, so that the client knows whether a request that it has
+   * just sent was processed. The connection is closed at the next deadline if the client has not closed it by
+   * then.
    */
   onDeadline(): void {
     if (this.isIdle && !this.#draining) this.drain();
@@ -181,7 +190,7 @@ export class Http2Connection implements Connection, Watched {
       client: this.#client,
       isCrowded: this.#streams.size >= this.#context.limits.maxStreams,
       refuseHttp2: () => {
-        this.drain(); // the client's next connection reaches the workload
+        this.drain(); // makes the client open a new connection, which can reach the workload
         return this.#refusal;
       },
       onEnd: ({ isReset }) => {
@@ -193,12 +202,15 @@ export class Http2Connection implements Connection, Watched {
     });
     this.#streams.add(stream);
     this.deadlineMs = Infinity;
-    const response = stream.respond(); // routes the request first
+    const response = stream.respond(); // must run before `#count`, because it routes the request
     this.#count();
     return response;
   }
 
-  /** Takes a place for each stream. That includes those whose responses Deno's server holds because the client does not accept them. */
+  /**
+   * Reserves a pool slot for each open stream. This includes streams whose responses Deno's server is still
+   * buffering because the client is not reading.
+   */
   #count(): void {
     const unsent = Math.min(this.#inner?.openStreams ?? 0, this.#context.limits.maxStreams);
     this.#places.resize(1 + Math.max(this.#streams.size, unsent));
@@ -242,7 +254,7 @@ async function openHttp2Server(
   signal: AbortSignal,
 ): Promise<Http2Server> {
   const prefix = "hypercore-h2-";
-  // In memory if the disk is full.
+  // Falls back to /dev/shm, which is in memory, if the disk is full.
   const dir = await Deno.makeTempDir({ prefix }).catch(() => Deno.makeTempDir({ prefix, dir: "/dev/shm" }));
   let server: Deno.HttpServer | undefined;
   try {

@@ -2,7 +2,10 @@ import { INITIAL_WINDOW_BYTES } from "./frames.ts";
 
 /** Maximum flow-control window of a stream, in bytes. It limits how much data the peer may send before the receiver has read it. */
 export const MAX_WINDOW_BYTES = 4 * 1024 * 1024;
-/** Maximum total growth of all windows of a worker beyond their initial size, bytes. At the limit, they stop growing. */
+/**
+ * Maximum total growth of all flow-control windows of a worker beyond their initial size, in bytes. At the
+ * limit, no window grows further.
+ */
 export const MAX_GROWTH_BYTES = 64 * 1024 * 1024;
 /** Growth threshold of a window, in round trips. A window grows if half of it is consumed in less than this time. */
 const TIGHT_ROUND_TRIPS = 2;
@@ -30,7 +33,7 @@ export class ReceiveWindow {
     return this.#bytes > INITIAL_WINDOW_BYTES;
   }
 
-  /** Accounts for received data. Returns false if it exceeds the window. */
+  /** Accounts for received data. Returns false if the data exceeds the window. */
   take(bytes: number): boolean {
     this.#credit -= bytes;
     return this.#credit >= 0;
