@@ -41,8 +41,8 @@ import { fillPaths, originOf, planFilling } from "./mounts/filled.ts";
 import { sendImage } from "./mounts/sent_image.ts";
 
 /**
- * Starts the job of `hypercore run SERVICE` as the project's files describe it now, after the services that it depends on. `flags` has
- * what the command line changes.
+ * Starts the job of `hypercore run SERVICE` from the current Compose files, after starting the service's
+ * dependencies. `flags` holds the overrides from the command line.
  */
 export async function startServiceJob(
   name: string,
@@ -58,7 +58,7 @@ export async function startServiceJob(
       "--name: cannot be used with a service; leave it out, and use the id that --detach prints",
     );
   }
-  // Standard output belongs to the job.
+  // Send the CLI's own output to standard error, because standard output is reserved for the job.
   const io = { ...streams, out: streams.err };
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
   const files = await readProject({ ...options, services: [name] }, io);
@@ -66,7 +66,8 @@ export async function startServiceJob(
   const action = `Cannot run "${read.application.name}/${name}"`;
   const dependencies = options.deps ? withDependencies(read.application.services, [name]).slice(1) : [];
   const [listed] = selectServices(read.application, [name]);
-  // The application gets a new service without replicas, so that it owns the job's volumes.
+  // If the service is not deployed yet, it is added without replicas, so that the application owns the job's
+  // volumes.
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownFolders(read, { api, action });
@@ -86,7 +87,7 @@ export async function startServiceJob(
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   const code = await provide(read, { name, dependencies, action, options, api, io });
-  // The dependencies may need the same paths.
+  // Keep the allowlist entries even after a failure, because the dependencies may use the same paths.
   allowed.move();
   if (code !== exitCode.ok) {
     throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
@@ -111,7 +112,7 @@ export async function startServiceJob(
   return job;
 }
 
-/** Builds and sends the images of a job, and fills the volumes that {@linkcode provide} has not. */
+/** Builds and sends the images of a job, and seeds any volumes that {@linkcode provide} did not create. */
 async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interrupt }): Promise<void> {
   const { project, project: { application }, services, options, io } = job;
   const builds = buildsOf(services, project);
@@ -126,7 +127,10 @@ async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interr
   await preparation.notes.summarize();
 }
 
-/** Returns a copy of a project in which a service has the settings of flags. At home, their paths are this machine's, like the project's. */
+/**
+ * Returns a copy of the project with the command-line overrides applied to one service. For an in-place job,
+ * paths in the flags refer to this machine, as the project's paths do.
+ */
 function withJob(
   project: ComposeApplication,
   { name, flags, isAtHome }: { name: string; flags: SpawnMessage; isAtHome: boolean },
@@ -149,7 +153,10 @@ function withJob(
   return { ...project, application, localMounts };
 }
 
-/** Asks for what the files reach. The user has chosen the paths of flags, but not where a symbolic link leads them. */
+/**
+ * Asks for consent to the job's external accesses. Paths given in flags need none, because the user chose
+ * them, unless a symbolic link redirects them.
+ */
 async function askForJob(
   mounts: MountPlan,
   { flags, ...job }: Mounting & { flags: SpawnMessage },
@@ -170,7 +177,10 @@ async function askForJob(
   await grantConsent([consent], { ...job, paragraphs });
 }
 
-/** Deploys what the cluster lacks of a service and its dependencies, and starts stopped ones. Updates none. Returns an exit code. */
+/**
+ * Deploys the job's service and dependencies if they are missing from the cluster, and starts stopped
+ * dependencies. Never updates an existing service. Returns an exit code.
+ */
 async function provide(
   project: ComposeApplication,
   { name, dependencies, action, options, api, io }: {
@@ -202,7 +212,10 @@ async function provide(
   }, io);
 }
 
-/** Returns a template with the settings of flags. Lists are extended, except for the command. */
+/**
+ * Returns the template with the command-line overrides applied. Lists are appended to, except that the
+ * command and entrypoint are replaced.
+ */
 function withFlags(template: VmSpawnRequest, flags: SpawnMessage): VmSpawnRequest {
   const given = { ...create(VmSpawnRequestSchema, flags), imageRef: "", restart: "", job: undefined };
   const result = clone(VmSpawnRequestSchema, template);

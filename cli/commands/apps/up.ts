@@ -61,7 +61,8 @@ export async function deployProject(
     await confirm(plans, own);
     await using afterwards = new AsyncDisposableStack();
     if (unbarred.length > 0 && !own.isDryRun) {
-      // A deployment that is refused takes back its own barrier, but not that of an earlier one.
+      // If the deployment is rejected, remove the Docker block that it created, but keep a block from an
+      // earlier deployment.
       const hasRun = own.known.isDeployed || await hasBarrier(project.application.name, own.io);
       if (!hasRun) await confirmFormerVersions(own);
       await barDocker(unbarred, own);

@@ -1,4 +1,7 @@
-/** The order of the steps that follow the question. What must be undone even if the command dies belongs in the journal. */
+/**
+ * Runs the steps of a deployment that follow the confirmation prompt. Any change that must be undone even if
+ * the command dies has to be recorded in the journal.
+ */
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
@@ -25,14 +28,17 @@ import { followRollout } from "../rollout/rollout.ts";
 import { showProgress } from "../../../client/operations.ts";
 import { checkAll, fillVolumes } from "./data.ts";
 
-/** Makes a dry run. Returns the exit code. */
+/** Performs a dry run of the planned deployments. Returns the exit code. */
 export async function tryOut(plans: readonly Planned[]): Promise<number> {
   const attempts = plans.map(attemptOf);
   await checkAll(attempts);
   return await rollOutAll(attempts);
 }
 
-/** Takes all steps from the consent to the forecast. Returns the exit code. */
+/**
+ * Carries out confirmed plans: prepares images and data, rolls out, and waits until the data is protected.
+ * Undoes the changes on failure. Returns the exit code.
+ */
 export async function carryOut(plans: readonly Planned[], journal: CommandJournal): Promise<number> {
   const [{ options, api, io }] = plans;
   const attempts = plans.map(attemptOf);
@@ -51,7 +57,8 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
     for (const each of plans) await createPaths(each.mounts.missing, each);
     await using afterDowntime = new AsyncDisposableStack();
     await fillVolumes(checked, { copyLocks, afterDowntime });
-    // From here on, replicas that need them may outlast a failure.
+    // Keep the new allowlist entries from here on, because replicas that need them may keep running after a
+    // failure.
     allowed.move();
     for (const each of plans) await recordProjectFolder(each);
     for (const each of plans) await rememberUserHome(each);
@@ -82,7 +89,10 @@ export async function carryOut(plans: readonly Planned[], journal: CommandJourna
   return code;
 }
 
-/** Takes the steps that follow the success of all rollouts. */
+/**
+ * Runs the final steps after all rollouts have succeeded: closes the journal, reports migrations, and takes
+ * first backups.
+ */
 async function finish(plans: readonly Planned[], journal: CommandJournal): Promise<void> {
   await journal.end("succeeded");
   for (const each of plans) {
@@ -92,11 +102,14 @@ async function finish(plans: readonly Planned[], journal: CommandJournal): Promi
   }
 }
 
-/** Starts again what was stopped, and then deletes the copies. Leaves to the journal's guard what cannot be done yet. */
+/**
+ * Rolls back a failed deployment: restarts what was stopped, then deletes the copied data. Anything that
+ * cannot be undone yet is left to the cleanup process.
+ */
 async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise<void> {
   const [deployment] = plans;
   const { io } = deployment;
-  // A further ctrl-c must not end the command before the services run again.
+  // A second Ctrl-C must not abort the command before the services are running again.
   using _ignored = untilInterrupted(io);
   const outcome = await undoChanges(journal, deployment).catch((error) =>
     io.err(
@@ -106,10 +119,10 @@ async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise
     )
   );
   if (outcome === "serving") return await finish(plans, journal);
-  // Without an answer of the agent, the move may have succeeded.
+  // Keep the copied data: the agent did not respond, so the migration may have succeeded.
   if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
   for (const each of plans.toReversed()) {
-    // Without the copy's lock, the consents may be those of another command.
+    // If this command never got the copy lock, the stored consents may belong to another command.
     if (each.request.application!.sources!.copyId === "") continue;
     await withdrawUnusedConsents(each).catch(warn(io));
     await cancelCopy(each.request.application!, each).catch(warn(io));
@@ -117,7 +130,7 @@ async function undo(plans: readonly Attempt[], journal: CommandJournal): Promise
   if (outcome === "undone") await journal.end("failed");
 }
 
-/** Rolls out one application after the other, until one fails. Returns the exit code. */
+/** Rolls out the applications in order, and stops at the first failure. Returns the exit code. */
 async function rollOutAll(plans: readonly Attempt[]): Promise<number> {
   for (const deployment of plans) {
     const { project, isDryRun, options, io } = deployment;

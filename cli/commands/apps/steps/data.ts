@@ -1,4 +1,4 @@
-/** The steps of a deployment that make its images and volumes. */
+/** The steps of a deployment that prepare its images and volumes. */
 
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { Copier, planTransfers, requireRoom } from "../data/copier.ts";
@@ -15,7 +15,10 @@ import { sendImage } from "../mounts/sent_image.ts";
 
 type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
 
-/** Has the agent validate the applications, and builds the images. Returns those that have data to prepare. */
+/**
+ * Has the agent validate the applications, and builds the images. Returns the deployments that have data to
+ * prepare.
+ */
 export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
   const [{ api, io }] = plans;
   const room = new Room(api);
@@ -26,8 +29,9 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
 }
 
 /**
- * Copies the data while it is in use, stops what writes it, and completes the volumes. Adds to `copyLocks` what the rollout must still
- * hold, and to `afterDowntime` what must be released after the rollout, and before Docker starts again.
+ * Seeds the volumes: copies the data while it is in use, stops the writers, and copies the last changes. Adds
+ * to `copyLocks` the locks that must be held during the rollout. Adds to `afterDowntime` the resources to
+ * release after the rollout, before Docker is started again.
  */
 export async function fillVolumes(
   all: readonly Checked[],
@@ -50,7 +54,10 @@ export async function fillVolumes(
   for (const each of all) await fillPaths(each.mounts.unfilled, { ...each, interrupt });
 }
 
-/** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
+/**
+ * Validates one deployment and builds its images. Returns the details that the later steps need, or an empty
+ * list if it has no data to prepare.
+ */
 async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
   const { project, request, mounts, cover, move, services, isDryRun, notes } = deployment;
   const builds = buildsOf(services, project);

@@ -1,4 +1,7 @@
-/** The steps of a deployment up to its question. They change nothing on any machine. */
+/**
+ * Creates the `Deployment` for a project. Like the other steps before the confirmation prompt, this makes no
+ * change of its own on any machine.
+ */
 
 import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
@@ -56,7 +59,10 @@ export async function deploymentOf(
   };
 }
 
-/** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
+/**
+ * Plans a deployment: completes the application, prints its notes, and returns the work needed besides the
+ * rollout. Changes nothing on disk or in the cluster.
+ */
 export async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned> {
   const { project, options, notes } = deployment;
   const { application } = project;
@@ -109,7 +115,10 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   return { ...deployment, recreated, consent, mounts, cover, move, paragraphs, json };
 }
 
-/** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
+/**
+ * Plans the migration for `--from-docker`. If neither that flag nor `--no-from-docker` is given, asks before
+ * the application starts without data that it has in Docker.
+ */
 async function planDocker(deployment: Deployment, joint?: JointMove): Promise<MovePlan | undefined> {
   const { options: { fromDocker }, io } = deployment;
   if (joint) return await planMove(deployment, joint);
@@ -120,7 +129,7 @@ async function planDocker(deployment: Deployment, joint?: JointMove): Promise<Mo
   return undefined;
 }
 
-/** Asks the one question if a plan needs consent. Otherwise only prints the plans. */
+/** Shows the confirmation prompt if any plan needs consent. Otherwise only prints the plans. */
 export async function confirm(plans: readonly Planned[], deployment: Deployment): Promise<void> {
   const { options, isDryRun, io } = deployment;
   const paragraphs = plans.flatMap(({ project, paragraphs }) => [

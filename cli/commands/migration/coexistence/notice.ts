@@ -1,4 +1,7 @@
-/** Keeps a project, or a service that is added to it, from starting empty while Docker has its data. */
+/**
+ * Prevents a project, or a newly added service, from starting with empty volumes while its data is still in
+ * Docker.
+ */
 
 import { dirname } from "node:path";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
@@ -24,37 +27,40 @@ import {
   writtenPaths,
 } from "../docker/project.ts";
 
-/** Data of a project that is in Docker. */
+/** Describes data that a project still has in Docker. */
 interface Finding {
-  /** A sentence without its full stop. */
+  /** The message for the user, as a sentence without the final period. */
   text: string;
-  /** How to take it along. */
+  /** The command that brings the data into the cluster. */
   command: string;
-  /** What that command does with the data; "takes it along" by default. */
+  /** What `command` does, as a phrase for the message. Defaults to "migrates that data". */
   effect?: string;
-  /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
+  /**
+   * When Docker last started a container of the project, in milliseconds since the epoch. Absent if unknown.
+   */
   startedAtMs?: number;
   /** Docker's volumes: the name that each would have in the cluster, and the directory with its files. */
   copies: { volume: string; path: string }[];
 }
 
 /**
- * Asks before an application starts without the data that Docker has of it. `--yes` is no answer to that. Throws {@linkcode CommandError}
- * for a refusal, and {@linkcode UsageError} if it cannot ask.
+ * Asks for confirmation before an application starts without data that it has in Docker. `--yes` does not
+ * confirm this. Throws {@linkcode CommandError} if the user declines, and {@linkcode UsageError} if no prompt
+ * is possible.
  */
 export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
   const state = await findApplication(api, application.name);
-  // A client that dies during the rollout cannot undo its move.
+  // A failed migration can be left in the cluster if the CLI died during the rollout and could not undo it.
   const isFailedMove = state?.status === "failed" &&
     deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
   const isDeployed = state !== undefined && !isFailedMove;
-  // A migration leaves the volumes of inactive profiles in Docker.
+  // Check newly mounted volumes too, because a migration leaves the volumes of inactive profiles in Docker.
   const added = mountedVolumes(application).names.filter((name) =>
     name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
   );
   if (isDeployed && added.length === 0) return;
-  // The agent refuses it then.
+  // After an interrupted migration, the agent rejects the deployment anyway.
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
@@ -68,7 +74,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     };
   });
   if (found === undefined) return;
-  // A new volume that replaces a migrated one, as for an upgrade of a database, has another key than the volume in Docker.
+  // Match the volume's Compose key too. A new volume that replaces a migrated one, as in a database upgrade,
+  // has a different key than the volume in Docker.
   const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
     added.includes(volume) && dirname(path).endsWith(volume.slice(application.name.length));
   const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;
@@ -85,7 +92,10 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
 }
 
-/** Returns the paths that Compose may have recorded as the project's folder. It does not resolve symbolic links. */
+/**
+ * Returns the paths that Docker Compose may have recorded as the project directory. There can be two, because
+ * Compose does not resolve symbolic links.
+ */
 export function projectFolders(
   { project: { folder }, io }: Pick<Deployment, "io"> & { project: { folder: string } },
 ): string[] {
@@ -99,7 +109,8 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const projects = projectsOf(docker);
   const folders = projectFolders(deployment);
   const named = projectsNamed(application.name, { projects, folders });
-  // Who gives another name wants a second instance.
+  // With `-p`, the user wants a second instance, so Docker projects with other names in this directory are
+  // ignored.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
   const renewed = renewedSinceMigration(deployment);
   const copiesOf = (project: DockerProject) =>
@@ -108,7 +119,8 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
     ...copiesOf(project).map(({ volume, source: { Name } }) =>
       volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
-    // A copy of such files could be damaged. writers.ts guards real paths.
+    // Files that Docker is still writing could be copied in an inconsistent state. In-place deployments are
+    // checked by writers.ts instead.
     ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
       .filter((path) => !belongsToNode(path)).map((path) => `${path}, which Docker can still write to`),
   ];
@@ -124,7 +136,10 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   };
 }
 
-/** Returns the names of the anonymous volumes that `down` renews, if the project was migrated. Docker's content of these is obsolete. */
+/**
+ * If the project was migrated, returns the names of the anonymous volumes that `down` recreates. Their data
+ * in Docker is obsolete.
+ */
 function renewedSinceMigration({ project: { application }, known: { folders } }: Deployment): string[] {
   const isMigrated = folders?.dockerMigration !== undefined ||
     folders?.origins.some(({ kind, isIncomplete }) => kind === "docker" && !isIncomplete);
@@ -135,7 +150,10 @@ function renewedSinceMigration({ project: { application }, known: { folders } }:
   );
 }
 
-/** Looks for the project's named volumes on the disk, because the engine does not answer. */
+/**
+ * Looks for the project's named volumes in Docker's data directory. Used when the Docker engine does not
+ * respond.
+ */
 async function searchDisk(
   { project: { application }, io }: Deployment,
   reason: string,
@@ -173,8 +191,8 @@ async function searchDisk(
 }
 
 /**
- * Returns a finding that advises a restore, if the volumes that the cluster lacks were deleted, as by `down -v`, and have backups that
- * are newer than Docker's data. Returns undefined otherwise.
+ * Returns a finding that recommends restoring a backup, if the missing volumes were deleted (as by `down -v`)
+ * and have backups that are newer than Docker's data. Otherwise returns undefined.
  */
 async function withNewerBackups(found: Finding, { project, api }: Deployment): Promise<Finding | undefined> {
   const { copies, startedAtMs = 0 } = found;
@@ -195,7 +213,10 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
   };
 }
 
-/** Returns a finding unless the cluster has all volumes of the project, and they are newer than Docker's last start of it. */
+/**
+ * Returns a finding, unless the cluster has all of the project's volumes and they were created after Docker
+ * last started the project.
+ */
 async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
   const { project: { application }, api } = deployment;
   const { command, copies, startedAtMs = 0 } = found;
@@ -219,7 +240,7 @@ async function comparedWithCluster(found: Finding, deployment: Deployment): Prom
   };
 }
 
-/** Returns a finding for those of Docker's volumes that the cluster would create empty for a deployed application. */
+/** Returns a finding if a deployed application would get empty volumes for which Docker has data. */
 async function leftInDocker(
   copies: Finding["copies"],
   { project, api }: Deployment,

@@ -6,7 +6,10 @@ import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } f
 import { labelOf, nameOf } from "../docker/project.ts";
 import type { JointMove } from "../from_docker/survey.ts";
 
-/** Returns the folders of Docker's other projects, and what they and its running containers mount. Throws `CommandError` if Docker fails. */
+/**
+ * Returns the paths that Docker uses for anything but this project: the directories and bind mounts of other
+ * projects, and the bind mounts of running standalone containers. Throws `CommandError` if Docker fails.
+ */
 export async function pathsInDocker(deployment: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
   const { project } = deployment;
   return (joint?.docker.containers ?? await allContainers(deployment)).flatMap((container) => {

@@ -1,4 +1,7 @@
-/** Keeps Docker and an application from opening the same database, in a real path or a covered folder. */
+/**
+ * Prevents Docker and a cluster application from writing to the same database files, in a bind mount or a
+ * managed directory.
+ */
 
 import { existsSync } from "node:fs";
 import { basename } from "node:path";
@@ -15,30 +18,34 @@ import { barrierOf, isBlocked, raiseBarriers } from "../docker/barrier.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
 
-/** What root deploys or runs at home. */
+/** A deployment or job that root starts in place on a node. */
 type Start = Pick<Deployment, "project" | "options" | "action" | "io">;
 
-/** A path of this machine, and the image of a service that writes it. */
+/** A local path, and the image of a service that writes to it. */
 interface WrittenPath {
   path: string;
   image: string;
 }
 
 /**
- * Returns the paths that need {@linkcode barDocker}; none if Docker does not run. The services must still have
- * their bind mounts. Throws {@linkcode CommandError} if a container of Docker writes one of their paths, or may when Docker starts.
+ * Returns the written paths to pass to {@linkcode barDocker}, or none if Docker is not running. Call this
+ * before the services' bind mounts are replaced. Throws {@linkcode CommandError} if a Docker container writes
+ * to one of the paths, or could when Docker starts.
  */
 export async function planBarrier(start: Start & Pick<Deployment, "known">): Promise<readonly WrittenPath[]> {
   const written = [...start.project.application.services.flatMap(writtenBy), ...movedVolumes(start)];
   return await checkContainers(written, start) === undefined ? [] : written;
 }
 
-/** Keeps Docker from starting the project, and completes a barrier that has gaps. Throws like {@linkcode planBarrier}, since a question may have taken long. */
+/**
+ * Blocks Docker from starting the project, or completes a partial block. Repeats the check of {@linkcode
+ * planBarrier} and throws likewise, because the prompt may have been open for a long time.
+ */
 export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
   if (containers === undefined) return;
   const live = written.map(({ path }) => path);
-  // Another project of the same folder stays free, unless it writes the same files.
+  // Another Docker project in the same directory is blocked only if it writes to the same files.
   const own = containers.filter((each) =>
     isStartedIn(each, start.project) && !each.State.Running &&
     (isOfApplication(each, start.project.application.name) ||
@@ -48,12 +55,18 @@ export async function barDocker(written: readonly WrittenPath[], start: Start): 
   await raiseBarriers([barrier], start.io);
 }
 
-/** Throws like {@linkcode planBarrier}, for these services. */
+/**
+ * Throws {@linkcode CommandError} if a Docker container writes to a path that these services write, or could
+ * when Docker starts.
+ */
 export async function refuseDockerWriters(services: readonly Service[], start: Start): Promise<void> {
   await checkContainers(services.flatMap(writtenBy), start);
 }
 
-/** Throws for a second writer. Returns all containers if Docker runs. */
+/**
+ * Throws if a Docker container may write to one of the `written` paths. Returns all containers, or undefined
+ * if Docker is not running.
+ */
 async function checkContainers(
   written: readonly WrittenPath[],
   start: Start,
@@ -71,8 +84,9 @@ async function checkContainers(
 }
 
 /**
- * Returns a path that a container must not write beside the application. As in Docker, another program may share a folder outside
- * the project, such as a media library, or manage the folder around it.
+ * Returns a path that the container and the application must not both write to, if there is one. As in
+ * Docker, a different program may share a directory outside the project, such as a media library, or manage a
+ * parent directory.
  */
 function contestedPath(
   container: DockerContainer,
@@ -88,7 +102,9 @@ function contestedPath(
   )?.path;
 }
 
-/** Reports whether a container runs, or starts again with Docker although its project is blocked. */
+/**
+ * Whether a container is running, or would start with the Docker daemon even though the project is blocked.
+ */
 function escapesBarrier(container: DockerContainer, project: Start["project"]): boolean {
   return container.State.Running ||
     (container.HostConfig.RestartPolicy.Name === "always" && !isStartedIn(container, project));
@@ -108,7 +124,10 @@ function refusal(
   return new CommandError(printable(`${action}: ${reason}`, Infinity));
 }
 
-/** Reports whether a mount of `source` has files of one of the `live` folders. Opens none of them. */
+/**
+ * Whether a mount of `source` would include files from one of the `live` directories. Does not open those
+ * directories.
+ */
 function reachesLiveFiles(source: string, live: readonly string[]): boolean {
   if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
   return !isSystemPath(source) && commonFolder([source], live) !== undefined;
@@ -118,14 +137,14 @@ function writtenBy({ template }: Service): WrittenPath[] {
   return dataPaths(template!).map((path) => ({ path: realPath(path), image: template!.imageRef }));
 }
 
-/** Returns the folders of the outdated volumes that a move has left in this machine's Docker. */
+/** Returns the directories of the outdated Docker volumes that a migration left on this machine. */
 function movedVolumes({ known }: Pick<Deployment, "known">): WrittenPath[] {
   if (!known.isDeployed) return [];
   return (known.folders?.origins ?? []).filter(({ kind, path }) => kind === "docker" && existsSync(path))
     .map(({ path }) => ({ path, image: "" }));
 }
 
-/** Returns undefined if the engine is that of another machine. */
+/** Lists Docker's containers. Returns undefined if the Docker engine is on another machine. */
 async function askEngine(engine: DockerEngine): Promise<DockerContainer[] | undefined> {
   if (!(await engine.address()).startsWith("unix://")) return undefined;
   return await engine.containers();

@@ -1,7 +1,10 @@
 /**
- * Keeps a habitual `docker compose up` from starting a second instance of an application, on its live files or on Docker's outdated volumes.
- * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
- * names that Compose needs to replace them. network_barrier.ts holds once they are pruned.
+ * The Docker block: prevents a habitual `docker compose up` from starting a second instance of a migrated
+ * application, on the live files or on Docker's outdated volumes.
+ *
+ * The stopped containers are kept for a migration back to Docker. They are connected to a nonexistent
+ * network, so they cannot start, and placeholder containers occupy the names that Compose would need to
+ * replace them. network_barrier.ts keeps the block in place after the containers are pruned.
  */
 
 import { RootAccess } from "../../../../agent/node/root_access.ts";
@@ -25,15 +28,26 @@ import {
 import { isOfApplication, labelOf, nameOf } from "./project.ts";
 import { serviceWithOtherVersion } from "./versions.ts";
 
-/** Docker's error shows this name. */
+/**
+ * The nonexistent network that blocked containers are connected to. Docker's error message shows this name to
+ * the user.
+ */
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
-/** Ends the name of a placeholder until the container that it stands for has stopped. */
+/**
+ * Temporary suffix of a placeholder's name, used until the real container has stopped and released that name.
+ */
 const SPARE_SUFFIX = "-placeholder";
-/** Image of the placeholders. That of a container may be gone: in the containerd image store, each build deletes it. */
+/**
+ * An empty image for the placeholder containers. The real container's image may be gone, because with the
+ * containerd image store each build deletes the previous image.
+ */
 const IMAGE = "hypercore-placeholder";
 
-/** Returns what to block of a project. Of `all` containers, `own` are those that must not start again. */
+/**
+ * Returns the container and network names to block for a project. `all` lists Docker's containers, and `own`
+ * the ones among them that must not start again.
+ */
 export async function barrierOf(
   deployment: Pick<Deployment, "project" | "options" | "io">,
   { own, all }: Record<"own" | "all", readonly DockerContainer[]>,
@@ -43,9 +57,10 @@ export async function barrierOf(
     each,
   ) => isBlocked(each) ? nameOf(each).replace(new RegExp(`${SUFFIX}$`), "") : nameOf(each));
   const options = { ...deployment.options, userHome: deployment.project.userHome };
-  // A machine may have only the older docker-compose.
+  // Fall back to default names, because a machine may have only the older docker-compose.
   const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
-  // Nothing else stops a service that has no container, and only external networks.
+  // Also block the names of containers that do not exist yet. Nothing else would stop a service that has no
+  // container and only external networks.
   const unused = Object.entries(config.services)
     .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
     .filter((name) => !all.some((each) => nameOf(each) === name));
@@ -53,7 +68,10 @@ export async function barrierOf(
   return { application, containers: [...containers, ...unused], networks: networksToBlock(config, others) };
 }
 
-/** Returns the names that Compose gives by default, and the networks that it has created for the project of these containers. */
+/**
+ * Returns a fallback for `docker compose config`, built from Compose's default names and the networks that
+ * Compose created for these containers' project.
+ */
 async function defaultConfig(
   { project: { application }, io }: Pick<Deployment, "project" | "io">,
   containers: readonly DockerContainer[],
@@ -79,7 +97,10 @@ export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
   return NetworkSettings?.Networks?.[NETWORK] !== undefined;
 }
 
-/** Blocks projects as far as it can, and reports the rest. Can be repeated. Returns whether all are blocked. */
+/**
+ * Blocks Docker from starting the projects, and prints a warning for each step that fails. Idempotent.
+ * Returns whether all projects are fully blocked.
+ */
 export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<boolean> {
   const warnings: string[] = [];
   for (const { application, containers, networks } of barriers) {
@@ -96,15 +117,16 @@ export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promi
 }
 
 /**
- * Creates the placeholders of a migration that is noted in the journal, while its containers still run. Each `docker create` syncs
- * Docker's whole file system, so during the downtime it would wait for the writes of all other programs. A placeholder whose name is
- * still in use gets a temporary name. Throws `CommandError`.
+ * Creates the placeholder containers for a journaled migration while the project is still running. This is
+ * done before the downtime because each `docker create` syncs Docker's whole file system, and so waits for
+ * the writes of all other programs. A placeholder whose name is still in use gets a temporary name. Throws
+ * `CommandError`.
  */
 export async function prepareBlock(
   application: string,
   { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
 ): Promise<void> {
-  // An undo must not lift the barrier of an earlier deployment.
+  // Leave a block from an earlier deployment unmarked, so that a rollback does not lift it.
   if (await hasBarrier(application, io)) return;
   const barrier = journal.changes.covers.find((each) => each.application === application)!;
   barrier.isRaised = true;
@@ -114,24 +136,27 @@ export async function prepareBlock(
     const container = all.find((each) => nameOf(each) === name);
     return container === undefined ? [name] : [name + SPARE_SUFFIX, successorName(container, name)];
   });
-  // After the rollout, raiseBarriers creates the missing ones, and reports what fails.
+  // Ignore errors. After the rollout, `raiseBarriers` creates any missing placeholders and reports failures.
   await createPlaceholders(names, { application, engine }).catch(() => {});
 }
 
 /**
- * Blocks the stopped containers of a migration after {@linkcode prepareBlock}, so that none starts during its rollout. Its networks stay,
- * because an undo starts the containers in them.
+ * Blocks a migration's stopped containers, so that none can start during the rollout. Call this after
+ * {@linkcode prepareBlock}. The project's networks are kept, because a rollback restarts the containers in
+ * them.
  */
 export async function blockDuringMove(
   application: string,
   { engine, journal }: { engine: DockerEngine; journal: Journal },
 ): Promise<void> {
   const barrier = journal.changes.covers.find((each) => each.application === application)!;
-  // After the rollout, raiseBarriers repeats this, and reports what fails.
+  // Ignore errors. After the rollout, `raiseBarriers` blocks the containers again and reports failures.
   if (barrier.isRaised) await blockContainers(barrier.containers, { application, engine }).catch(() => {});
 }
 
-/** Blocks the containers with these names, and takes the names. Can be repeated. Throws `CommandError`. */
+/**
+ * Blocks the named containers, and occupies their names with placeholders. Idempotent. Throws `CommandError`.
+ */
 async function blockContainers(
   names: readonly string[],
   { application, engine }: { application: string; engine: DockerEngine },
@@ -156,7 +181,10 @@ async function blockContainers(
   await createPlaceholders([...missing], { application, engine });
 }
 
-/** Returns the name under which Compose creates the successor of a container that it knows as `name`. */
+/**
+ * Returns the temporary name that Compose gives the replacement when it recreates the container called
+ * `name`.
+ */
 function successorName({ Id }: DockerContainer, name: string): string {
   return `${Id.slice(0, 12)}_${name}`;
 }
@@ -178,7 +206,10 @@ async function createPlaceholders(
   }
 }
 
-/** Lets Compose create the containers of an application's project, and blocks them again. After a failure, undoing the journal does that. */
+/**
+ * Lifts an application's Docker block while `create` has Compose create the containers, then blocks them
+ * again. After a failure, undoing the journal restores the block.
+ */
 export async function withoutBarrier(
   create: () => Promise<unknown>,
   { application, engine, journal }: { application: string; engine: DockerEngine; journal: Journal },
@@ -196,7 +227,10 @@ export async function withoutBarrier(
   await journal.save();
 }
 
-/** Blocks again what {@linkcode withoutBarrier} has freed, wherever that was interrupted. Throws `CommandError`. */
+/**
+ * Restores the Docker block that {@linkcode withoutBarrier} lifted, at whatever point that was interrupted.
+ * Throws `CommandError`.
+ */
 export async function restoreBarrier(
   { application, containers, networks }: Barrier,
   engine: DockerEngine,
@@ -211,9 +245,10 @@ function placeholdersIn(containers: readonly DockerContainer[], application: str
 }
 
 /**
- * Lets Docker have the project of an application that no longer exists, unless the cluster has newer data of it than Docker would open.
- * Once it `hasRun`, Docker must also have its versions, since an older one must not open what they wrote to real paths.
- * Does nothing unless root calls the agent of this machine, and reports what fails.
+ * Lifts the Docker block of an application that no longer exists in the cluster, unless the cluster has newer
+ * data than Docker would use. If the application has run (`hasRun`), Docker must also have the same image
+ * versions, because an older version must not open bind-mounted data that a newer one wrote. Does nothing
+ * unless run by root on a node. Prints failures as warnings.
  */
 export async function liftUnneededBarrier(
   application: string,
@@ -244,7 +279,10 @@ export async function liftUnneededBarrier(
   }
 }
 
-/** Lets Docker run the project of an application again. Can be repeated. Throws `CommandError`. */
+/**
+ * Lifts an application's Docker block, so that Docker can run the project again. Idempotent. Throws
+ * `CommandError`.
+ */
 export async function liftBarrier(
   application: string,
   engine: DockerEngine,

@@ -6,10 +6,16 @@ import type { Journal, StoppedProject } from "../../apps/deployment/changes.ts";
 import type { DockerContainer, DockerEngine } from "./engine.ts";
 import { nameOf, serviceOf } from "./project.ts";
 
-/** Time between two looks at a health check, milliseconds, and their maximum number before dependents start anyway. */
+/**
+ * How often to poll a container's health, in milliseconds, and the maximum number of polls before its
+ * dependents start anyway.
+ */
 const [HEALTH_POLL_MS, MAX_HEALTH_POLLS] = [500, 240];
 
-/** Stops containers with their own signals and grace, each before its dependencies, so that they stay stopped after a reboot. */
+/**
+ * Stops a project's containers, dependents first, each with its own stop signal and grace period. Changes
+ * their restart policies so that they stay stopped after a reboot.
+ */
 export async function stopProject(
   containers: readonly DockerContainer[],
   { services, engine, journal, signal }: {
@@ -37,7 +43,9 @@ export async function stopProject(
   project.stopping = [];
 }
 
-/** Reverses {@linkcode stopProject} as far as it can. Returns the reasons of the steps that failed. */
+/**
+ * Reverses {@linkcode stopProject} as far as possible. Returns the error messages of the steps that failed.
+ */
 export async function restoreProject(
   project: StoppedProject,
   { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
@@ -49,7 +57,8 @@ export async function restoreProject(
     const due = ids.filter((id) => !now.some(({ Id, State }) => Id === id && State[unless]));
     if (due.length > 0) await engine.change([verb, ...due]);
   };
-  // Docker completes the stop that a dead command has asked for, also of a container that we would now find running.
+  // Wait for pending stops first. Docker completes a stop that a dead command requested, even if the
+  // container still appears to be running.
   if (project.stopping.length > 0) await engine.change(["stop", ...project.stopping]).catch(note);
   await setPolicies(project, { engine, to: "before" }).catch(note);
   for (const stage of project.stages) {
@@ -84,7 +93,10 @@ async function setPolicies(
   ));
 }
 
-/** Groups the containers that run, dependencies first. Those that no service replaces, such as Traefik, come last. */
+/**
+ * Groups the running containers into start stages, dependencies first. Containers that no cluster service
+ * replaces, such as Traefik, come last.
+ */
 function stagesOf(
   containers: readonly DockerContainer[],
   services: readonly Service[],
@@ -116,8 +128,8 @@ function policyOf({ HostConfig: { RestartPolicy: { Name, MaximumRetryCount } } }
 }
 
 /**
- * Returns the policy with which a container stays stopped when dockerd starts. Only `unless-stopped` heeds a `docker stop` then, and
- * only one that found the container running.
+ * Returns a restart policy that keeps a container stopped when dockerd restarts. Only `unless-stopped`
+ * remembers a `docker stop`, and only if the container was running at the time.
  */
 export function policyAfterMove(container: DockerContainer): string {
   const policy = policyOf(container);

@@ -8,14 +8,17 @@ import { printable } from "../../../output/mod.ts";
 
 const DAEMON_CONFIG = "/etc/docker/daemon.json";
 const DEFAULT_ROOT = "/var/lib/docker";
-/** Time for an answer that needs no work of the engine, milliseconds. */
+/** Timeout for Docker commands that only query the engine, in milliseconds. */
 const ANSWER_MS = 30_000;
-/** Maximum size of an answer, bytes. */
+/** Maximum size of a Docker command's output, in bytes. */
 const MAX_ANSWER_BYTES = 64 << 20;
 /** Maximum number of objects in one command line. */
 const MAX_NAMES = 500;
 const EMPTY_TAR = "\0".repeat(1024);
-/** Errors about an object that does not exist. That about a missing socket has "no such file". */
+/**
+ * Matches Docker's errors about a nonexistent object. Does not match the error about a missing socket, which
+ * says "no such file".
+ */
 const MISSING = /no such (object|container|image|volume|network)|not known|network \S+ not found/i;
 
 /** All containers and volumes of an engine. */
@@ -24,19 +27,25 @@ export interface DockerState {
   volumes: readonly DockerVolume[];
 }
 
-/** The part of `docker container inspect` that a move needs. */
+/** The fields of `docker container inspect` that a migration needs. */
 export interface DockerContainer {
   Id: string;
-  /** With a leading slash. */
+  /** The container's name, with a leading slash. */
   Name: string;
-  /** Id of its image. */
+  /** Id of the container's image. */
   Image: string;
-  /** The manifest of that image for its platform. Only Docker 28 and later report it, with the containerd image store. */
+  /**
+   * The manifest of the container's image for its platform. Reported only by Docker 28 and later, with the
+   * containerd image store.
+   */
   ImageManifestDescriptor?: {
     digest: string;
     platform?: { os: string; architecture: string; variant?: string };
   };
-  /** `Running` is also true while it is paused or waits for a restart. `StartedAt` is as in RFC 3339. */
+  /**
+   * `Running` is also true while the container is paused or waiting to restart. `StartedAt` is in RFC 3339
+   * format.
+   */
   State: { Running: boolean; Paused: boolean; StartedAt: string; Pid?: number; Health?: { Status: string } };
   Config: {
     Hostname: string;
@@ -49,13 +58,13 @@ export interface DockerContainer {
   };
   NetworkSettings?: {
     Networks: Record<string, DockerEndpoint> | null;
-    /** The host ports that a running container has, by its own ports such as `80/tcp`. */
+    /** The host ports of a running container, by container port such as `80/tcp`. */
     Ports?: Record<string, { HostPort: string }[] | null> | null;
   };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };
     UsernsMode: string;
-    /** `container:ID` if it has the network of another container. */
+    /** `container:ID` if the container shares the network of another container. */
     NetworkMode?: string;
     Mounts?: { Target: string; VolumeOptions?: { Subpath?: string } }[] | null;
     Tmpfs?: Record<string, string> | null;
@@ -67,7 +76,9 @@ export interface DockerContainer {
 
 /** The settings of a container in a network. */
 interface DockerEndpoint {
-  /** IPv4 addresses of the container, and of the machine; empty unless the container runs. */
+  /**
+   * The container's IPv4 address; `Gateway` is the host's. Both are empty unless the container is running.
+   */
   IPAddress?: string;
   Gateway?: string;
   Aliases?: string[] | null;
@@ -75,7 +86,7 @@ interface DockerEndpoint {
   IPAMConfig?: { IPv4Address?: string; IPv6Address?: string } | null;
 }
 
-/** The part of `docker network inspect` that a move needs. */
+/** The fields of `docker network inspect` that a migration needs. */
 export interface DockerNetwork {
   Name: string;
   Driver: string;
@@ -87,7 +98,7 @@ export interface DockerNetwork {
   Options: Record<string, string> | null;
 }
 
-/** The part of `docker volume inspect` that a move needs. */
+/** The fields of `docker volume inspect` that a migration needs. */
 export interface DockerVolume {
   Name: string;
   Driver: string;
@@ -96,28 +107,31 @@ export interface DockerVolume {
   Options: Record<string, string> | null;
 }
 
-/** The part of `docker image inspect` that a move needs. */
+/** The fields of `docker image inspect` that a migration needs. */
 export interface DockerImage {
   Id: string;
-  /** `REPOSITORY@DIGEST` for each registry from which it was pulled, or to which it was pushed. */
+  /** `REPOSITORY@DIGEST` for each registry that the image was pulled from or pushed to. */
   RepoDigests: string[] | null;
-  /** Unpacked size, bytes. */
+  /** Unpacked size of the image, in bytes. */
   Size: number;
   Config: { Volumes?: Record<string, unknown> | null; Labels?: Record<string, string> | null };
 }
 
-/** The part of `docker info` that a move needs. */
+/** The fields of `docker info` that a migration needs. */
 export interface DockerInfo {
   DockerRootDir: string;
-  /** Such as `name=userns`. */
+  /** The engine's enabled security features, such as `name=userns`. */
   SecurityOptions: string[] | null;
 }
 
-/** Docker's engine, through the program `docker`, which knows the user's contexts and DOCKER_HOST. Failures are {@linkcode CommandError}s. */
+/**
+ * A client for the Docker engine. It runs the `docker` CLI, so that the user's contexts and DOCKER_HOST
+ * apply. Failures are thrown as {@linkcode CommandError}.
+ */
 export class DockerEngine {
   private constructor(private readonly env: Record<string, string>, private readonly cwd: Io["cwd"]) {}
 
-  /** Returns undefined if the user's PATH has no `docker`. Starts no process. */
+  /** Returns a client, or undefined if there is no `docker` in the user's PATH. Does not start a process. */
   static find(io: Pick<Io, "environment" | "cwd">): DockerEngine | undefined {
     const env = io.environment();
     return (env.PATH ?? "").split(":").some((dir) => isFile(`${dir}/docker`))
@@ -134,13 +148,16 @@ export class DockerEngine {
     return parse(await this.#run(["info", "--format={{json .}}"]));
   }
 
-  /** Returns the digest of an image's manifest for a platform such as `linux/amd64`; undefined if it has none, or Docker is too old to tell. */
+  /**
+   * Returns the digest of an image's manifest for a platform such as `linux/amd64`. Returns undefined if the
+   * image lacks that platform, or Docker is too old to report it.
+   */
   async manifestOf(id: string, platform: string): Promise<string | undefined> {
     const args = ["image", "inspect", `--platform=${platform}`, "--format={{.Id}}", id];
     return (await this.#run(args, { harmless: /platform|usage|--help/i })).trim() || undefined;
   }
 
-  /** Returns the values that a label has on containers and networks, each once. */
+  /** Returns the distinct values of a label across all containers and networks. */
   async labelValues(label: string): Promise<string[]> {
     const flags = [`--filter=label=${label}`, `--format={{.Label "${label}"}}`];
     const lists = await Promise.all([
@@ -160,7 +177,7 @@ export class DockerEngine {
     return await this.inspect("network", await this.#list(["network", "ls"]));
   }
 
-  /** Returns all containers, also the stopped ones. */
+  /** Returns all containers, including stopped ones. */
   async containers(): Promise<DockerContainer[]> {
     return await this.inspect("container", await this.#list(["ps", "--all"]));
   }
@@ -173,14 +190,17 @@ export class DockerEngine {
     return { containers, volumes };
   }
 
-  /** Returns the tagged images that Compose has built for a project, or for any, the newest first. */
+  /**
+   * Returns the tagged images that Compose has built for `project`, or for all projects if it is omitted. The
+   * newest come first.
+   */
   async builtImages(project?: string): Promise<DockerImage[]> {
     const label = `com.docker.compose.project${project === undefined ? "" : `=${project}`}`;
     const filters = ["--filter=dangling=false", `--filter=label=${label}`];
     return await this.inspect("image", await this.#list(["image", "ls", ...filters]));
   }
 
-  /** Returns those of the objects that exist. */
+  /** Inspects Docker objects by name or id. Omits objects that do not exist. */
   inspect(kind: "container", names: readonly string[]): Promise<DockerContainer[]>;
   inspect(kind: "volume", names: readonly string[]): Promise<DockerVolume[]>;
   inspect(kind: "network", names: readonly string[]): Promise<DockerNetwork[]>;
@@ -195,8 +215,9 @@ export class DockerEngine {
   }
 
   /**
-   * Runs a command that changes containers, without a deadline. Ctrl-C does not reach it: the engine would go on without its client,
-   * and stop a container that we have meanwhile found running.
+   * Runs a `docker` command that changes something, without a timeout. The command is shielded from Ctrl-C.
+   * Otherwise the engine would continue without its client, and could stop a container that a rollback has
+   * just seen running.
    */
   async change(args: readonly string[]): Promise<void> {
     await this.#run(args, { isChange: true });
@@ -212,12 +233,16 @@ export class DockerEngine {
     await this.#run(["import", "-", name], { isChange: true, stdin: EMPTY_TAR });
   }
 
-  /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. `home` is the directory that `~` means. */
+  /**
+   * Runs `docker compose` and returns its output. There is no timeout, because it may pull and build. `home`
+   * is the directory that `~` expands to.
+   */
   async compose(
     args: readonly string[],
     { home, signal }: { home: string | undefined; signal: AbortSignal },
   ): Promise<string> {
-    // Docker runs plugins and credential helpers from its configuration, so that must not come from another user's directory.
+    // Keep this user's Docker configuration even if HOME changes, because Docker runs the plugins and
+    // credential helpers that it names.
     const config = this.env.DOCKER_CONFIG || `${this.env.HOME ?? "/root"}/.docker`;
     const limits = { timeoutMs: Infinity, maxOutputBytes: MAX_ANSWER_BYTES, keepsLastErrors: true, signal };
     const { code, stdout, stderr } = await runCommand({
@@ -261,12 +286,15 @@ export class DockerEngine {
   }
 }
 
-/** Reports whether a call of {@linkcode DockerEngine} has failed because no engine runs. */
+/** Whether a {@linkcode DockerEngine} call failed because the Docker daemon is not running. */
 export function isEngineStopped({ message }: Error): boolean {
   return /(cannot|failed to) connect to the docker/i.test(message);
 }
 
-/** Returns a handler that ignores a stopped engine. For any other error it throws, since containers may run that nobody can see. */
+/**
+ * Returns an error handler that ignores a stopped Docker daemon. It throws for any other error, because
+ * containers may then be running unseen.
+ */
 export function ignoreStopped(action: string): (cause: Error) => undefined {
   return (cause) => {
     if (isEngineStopped(cause)) return undefined;
@@ -278,16 +306,19 @@ export function ignoreStopped(action: string): (cause: Error) => undefined {
   };
 }
 
-/** Returns the folder in which this machine's engine stores its data. */
+/** Returns the data directory of this machine's Docker engine. */
 export function dataRoot(io: Pick<Io, "readTextFile">): string {
   try {
     return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
   } catch {
-    return DEFAULT_ROOT; // most machines have no such file
+    return DEFAULT_ROOT; // most machines have no daemon.json
   }
 }
 
-/** Reads the containers from Docker's disk. They can outlive their engine, or start with it. */
+/**
+ * Reads the containers from Docker's data directory, for when the daemon is down. Containers can keep running
+ * without the daemon, or start when it starts.
+ */
 export async function storedContainers(io: Pick<Io, "readTextFile">): Promise<DockerContainer[]> {
   const dir = `${dataRoot(io)}/containers`;
   const ids = await readdir(dir).catch(ignoreMissing) ?? [];
@@ -308,6 +339,6 @@ function isFile(path: string): boolean {
   try {
     return Deno.statSync(path).isFile;
   } catch {
-    return false; // also a folder of the PATH that the user may not search
+    return false; // includes PATH directories that the user may not search
   }
 }

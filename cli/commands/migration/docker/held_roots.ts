@@ -5,11 +5,13 @@ const HOLD =
   "for $path (@ARGV) { push @held, $directory if opendir $directory, $path; undef $directory } close STDOUT; <STDIN>";
 
 /**
- * Keeps the root file systems of Docker's running containers open until the disposal, which waits for their release.
+ * Keeps the root file systems of Docker's running containers open until disposal, to shorten the downtime.
+ * Disposal waits until they are released.
  *
- * When the last user of an overlayfs is gone, the kernel syncs the whole file system below it. `docker stop` would wait for that, and so
- * for the writes of all other programs, while the site is down. The open directory postpones the sync. It belongs to the container's own
- * mount, so Docker can still unmount. Skips the containers that this user cannot open, which then only stop more slowly.
+ * When the last user of an overlayfs is gone, the kernel syncs the whole underlying file system. `docker
+ * stop` would wait for that, and so for the writes of all other programs, while the site is down. An open
+ * directory postpones the sync. The directory belongs to the container's own mount, so Docker can still
+ * unmount. Containers that this user cannot open are skipped, and merely stop more slowly.
  */
 export async function holdRoots(
   containers: readonly Pick<DockerContainer, "State">[],
@@ -21,7 +23,7 @@ export async function holdRoots(
   if (roots.length === 0) return stack;
   let child: Deno.ChildProcess;
   try {
-    // In another process, because closing the directory blocks until the sync is complete.
+    // Hold the directories in a child process, because closing them blocks until the sync is complete.
     const args = ["-e", HOLD, "--", ...roots];
     child = new Deno.Command("perl", { args, stdin: "piped", stdout: "piped", stderr: "null" }).spawn();
   } catch {

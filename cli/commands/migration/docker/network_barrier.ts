@@ -1,6 +1,7 @@
 /**
- * The part of barrier.ts that outlasts `docker system prune`, and needs no container. Config-only networks take the names of a project's own
- * networks. Compose 2 refuses them for their label, no container can join them, and no prune removes them.
+ * The part of the Docker block (barrier.ts) that survives `docker system prune` and needs no container.
+ * Config-only networks occupy the names of the project's own networks. Compose 2 rejects them because of
+ * their label, no container can join them, and prune does not remove them.
  */
 
 import { AbortScope } from "../../../../runtime/lib/async.ts";
@@ -9,14 +10,14 @@ import type { ProjectSource } from "../../apps/deployment/deployment.ts";
 import { type DockerContainer, DockerEngine } from "./engine.ts";
 import { labelOf } from "./project.ts";
 
-/** Label of a placeholder, with the name of the application. */
+/** Label of placeholder containers and networks. Its value is the application's name. */
 export const LABEL = "hypercore.moved";
-/** The error of Compose 2 shows this. */
+/** A label value that Compose 2 prints in its error message about a blocked network. */
 const HINT = "moved to Hypercore: use hypercore up, or hypercore down [--to-docker]";
-/** Time for Compose to read a project, milliseconds. */
+/** Timeout for `docker compose config`, in milliseconds. */
 const CONFIG_MS = 30_000;
 
-/** The part of `docker compose config` that a move needs. */
+/** The fields of `docker compose config` that a migration needs. */
 export interface ComposeConfig {
   name: string;
   services: Record<string, ComposeService>;
@@ -45,7 +46,10 @@ export async function composeConfig({ options, io }: ProjectSource): Promise<Com
   );
 }
 
-/** Returns the shell commands with which Docker alone starts a blocked project, in its folder. */
+/**
+ * Returns the shell commands that unblock and start a project using only Docker. They must be run in the
+ * project directory.
+ */
 export function unblockCommands(application: string): string[] {
   const filter = `--filter label=${LABEL}=${application}`;
   return [
@@ -55,7 +59,7 @@ export function unblockCommands(application: string): string[] {
   ];
 }
 
-/** Returns the names of a project's own networks that none of the `others` has joined. */
+/** Returns the names of a project's own networks that none of the containers in `others` has joined. */
 export function networksToBlock(config: ComposeConfig, others: readonly DockerContainer[]): string[] {
   const joined = others.filter((each) => each.State.Running || labelOf(each, "oneoff") !== "True")
     .flatMap(({ NetworkSettings }) => Object.keys(NetworkSettings?.Networks ?? {}));
@@ -65,7 +69,10 @@ export function networksToBlock(config: ComposeConfig, others: readonly DockerCo
     .map(({ name }) => name);
 }
 
-/** Replaces a network of Compose, if it exists, by a placeholder. Can be repeated. Throws `CommandError`. */
+/**
+ * Creates a placeholder network with this name, replacing the Compose network if it exists. Idempotent.
+ * Throws `CommandError`.
+ */
 export async function blockNetwork(
   name: string,
   { application, engine }: { application: string; engine: DockerEngine },
@@ -78,7 +85,7 @@ export async function blockNetwork(
   await engine.change(["network", "create", "--config-only", ...labels, "--", name]);
 }
 
-/** Removes the placeholders of an application. Throws `CommandError`. */
+/** Removes an application's placeholder networks. Throws `CommandError`. */
 export async function unblockNetworks(
   containers: readonly DockerContainer[],
   { application, engine }: { application: string; engine: DockerEngine },
@@ -90,7 +97,10 @@ export async function unblockNetworks(
   }
 }
 
-/** Makes a stopped container forget the id of a removed network, so that it starts in the next one of that name. */
+/**
+ * Reconnects a stopped container to a network by name. This drops the id of the removed network, so that the
+ * container can start in the next network with that name.
+ */
 async function rejoin(
   { Id, NetworkSettings }: DockerContainer,
   { name, engine }: { name: string; engine: DockerEngine },

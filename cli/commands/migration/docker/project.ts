@@ -1,16 +1,21 @@
-/** Finds a Compose project among Docker's containers and volumes, by the labels that Compose gives them. Without I/O. */
+/**
+ * Finds a Compose project among Docker's containers and volumes, by the labels that Compose gives them. Does
+ * no I/O.
+ */
 
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { DockerContainer, DockerImage, DockerNetwork, DockerState, DockerVolume } from "./engine.ts";
 
-/** What Docker has of a Compose project. */
+/** The containers and volumes that a Compose project has in Docker. */
 export interface DockerProject {
-  /** Unlike the name of an application, it can have underscores. */
+  /** The project's name in Docker. Unlike an application name, it can contain underscores. */
   name: string;
-  /** The containers of its services, ordered by their numbers. Omits those of `docker compose run`. */
+  /**
+   * The service containers, ordered by container number. Excludes one-off containers of `docker compose run`.
+   */
   containers: DockerContainer[];
-  /** The volumes that Compose has created for it. */
+  /** The volumes that Compose has created for the project. */
   volumes: DockerVolume[];
 }
 
@@ -20,7 +25,8 @@ export function projectsOf({ containers, volumes }: DockerState): DockerProject[
   const numberOf = (container: DockerContainer) => Number(labelOf(container, "container-number"));
   return [...names].sort().map((name) => ({
     name,
-    // A container of `docker run` inherits the project's label from an image that Compose has built, but not this one.
+    // Check the `oneoff` label too. A `docker run` container inherits the project label from an image that
+    // Compose built, but not `oneoff`.
     containers: containers.filter((each) =>
       labelOf(each, "project") === name && labelOf(each, "oneoff") === "False"
     )
@@ -30,8 +36,8 @@ export function projectsOf({ containers, volumes }: DockerState): DockerProject[
 }
 
 /**
- * Returns the projects whose name is that of an application. Of several, such as `my_shop` and `my-shop`, returns those that were
- * started in one of `folders`, if there are any.
+ * Returns the Docker projects whose normalized name equals the application's name. If there are several, such
+ * as `my_shop` and `my-shop`, prefers the ones that were started in one of `folders`.
  */
 export function projectsNamed(
   application: string,
@@ -42,35 +48,35 @@ export function projectsNamed(
   return here.length > 0 ? here : named;
 }
 
-/** Returns a state without the containers of these projects. */
+/** Returns Docker's state without the containers of the given projects. */
 export function without(projects: readonly DockerProject[], docker: DockerState): DockerState {
   const ids = new Set(projects.flatMap(({ containers }) => containers).map(({ Id }) => Id));
   return { ...docker, containers: docker.containers.filter(({ Id }) => !ids.has(Id)) };
 }
 
-/** Returns the projects whose containers were started in one of these folders. */
+/** Returns the projects whose containers were started in one of the given directories. */
 export function projectsIn(folders: readonly string[], projects: readonly DockerProject[]): DockerProject[] {
   return projects.filter((project) => foldersOf(project).some((folder) => folders.includes(folder)));
 }
 
-/** Returns the folders in which the containers of a project were started. */
+/** Returns the directories in which a project's containers were started. */
 export function foldersOf({ containers }: DockerProject): string[] {
   return [...new Set(containers.flatMap((each) => labelOf(each, "project.working_dir") ?? []))];
 }
 
-/** Returns the folders and files of this machine to which containers can write. */
+/** Returns the sources of the containers' writable bind mounts. */
 export function writtenPaths(containers: readonly DockerContainer[]): string[] {
   return containers.flatMap(({ Mounts }) => Mounts).filter(({ Type, RW }) => Type === "bind" && RW).map((
     { Source },
   ) => Source);
 }
 
-/** Returns the name that the service of a container or built image has in an application. */
+/** Returns the cluster's name for the Compose service that a container or built image belongs to. */
 export function serviceOf(object: DockerContainer | DockerImage): string {
   return serviceNameOf(labelOf(object, "service") ?? "");
 }
 
-/** Reports whether a container or built image belongs to the project that has an application's name. */
+/** Whether a container or built image belongs to the Docker project that corresponds to the application. */
 export function isOfApplication(object: DockerContainer | DockerImage, application: string): boolean {
   return normalizedName(labelOf(object, "project") ?? "") === application;
 }

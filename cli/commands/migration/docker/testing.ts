@@ -16,7 +16,9 @@ export function dockerVolume(
   };
 }
 
-/** Returns a running container by a name such as `shop-db-1`, with volumes by their paths. */
+/**
+ * Returns a fake running container with a name such as `shop-db-1`. `volumes` maps mount paths to volumes.
+ */
 export function dockerContainer(name: string, volumes: Record<string, DockerVolume> = {}): DockerContainer {
   const [project, service, number] = name.split("-");
   const labels = {

@@ -11,13 +11,17 @@ import { insist } from "../../apps/deployment/question.ts";
 import { DockerEngine } from "./engine.ts";
 import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 
-/** Asks before an application returns to real paths with its former version, if Docker has been free to write them with another. */
+/**
+ * Asks for confirmation before an application is redeployed with its former image version on bind-mounted
+ * data, if Docker may have run a different version on that data in the meantime.
+ */
 export async function confirmFormerVersions(deployment: Deployment): Promise<void> {
   const { project: { application }, known, options, api, io } = deployment;
   if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
   const imageRefs = application.services.map(({ template }) => template!.imageRef);
   const engine = DockerEngine.find(io)!;
-  // What "hypercore build" has left in Docker is the version that is about to run.
+  // Accept the images that "hypercore build" left in Docker, because they are the version that is about to
+  // run.
   const builds = await engine.inspect(
     "image",
     application.services.map(({ name }) => builtImage(application.name, name)),
@@ -41,13 +45,16 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
 interface VersionSearch {
   engine: DockerEngine;
   api: Api;
-  /** If given, services with other images are left out. */
+  /** If given, only services that use one of these images are compared. */
   imageRefs?: readonly string[];
-  /** Ids of Docker's images that do not count as another version. */
+  /** Ids of Docker images that do not count as a different version. */
   acceptedIds?: readonly string[];
 }
 
-/** Returns the name of a service whose container or tag in Docker may have another version than it last ran in the cluster. */
+/**
+ * Returns the name of a service whose container or image tag in Docker may be a different version than the
+ * one that last ran in the cluster.
+ */
 export async function serviceWithOtherVersion(
   application: string,
   { engine, api, imageRefs, acceptedIds = [] }: VersionSearch,
@@ -75,7 +82,10 @@ export async function serviceWithOtherVersion(
   }
 }
 
-/** Returns the manifest of an image for this node, and the ids that Docker may give it; or why the node cannot get it. */
+/**
+ * Returns the manifest digest of an image for this node's platform, and the ids that Docker may use for the
+ * image. Returns the error if the node cannot resolve the image.
+ */
 export async function variantOf(
   { imageRef, digest }: ServiceImage,
   api: Api,
@@ -83,7 +93,8 @@ export async function variantOf(
   try {
     const { manifestDigest, configDigest } = await api.client(ImageService)
       .resolveVariant({ imageRef, digest }, { timeoutMs: 0 });
-    // The id is the digest of the configuration in Docker's classic image store, and else that of the index or manifest.
+    // Docker's image id is the config digest with the classic image store, and otherwise the index or
+    // manifest digest.
     return { manifestDigest, ids: [digest, manifestDigest, configDigest] };
   } catch (error) {
     return ConnectError.from(error);

@@ -1,4 +1,7 @@
-/** Decides which of Docker's volumes and host names an application takes, and what forbids the move. Without I/O. */
+/**
+ * Decides which of Docker's volumes and host names a migrated application takes over, and what blocks the
+ * migration. Does no I/O.
+ */
 
 import { posix } from "node:path";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
@@ -12,25 +15,31 @@ import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import type { DockerContainer, DockerState, DockerVolume } from "../docker/engine.ts";
 import { type DockerProject, labelOf, nameOf, serviceOf } from "../docker/project.ts";
 
-/** An application, and what Docker has of it. */
+/** The inputs of a migration from Docker: the application, and its project in Docker. */
 export interface Move {
   application: Pick<Application, "name" | "services" | "folders">;
   project: DockerProject;
   docker: DockerState;
 }
 
-/** A volume of the application, and the one of Docker from which it is filled. */
+/** A volume of the application, and the Docker volume from which it is seeded. */
 export interface VolumeCopy {
   volume: string;
   source: DockerVolume;
   service: Service;
-  /** Set if only the image declares the volume. */
+  /**
+   * The slot id of the replica that owns the volume. Set only if the volume is declared by the image and not
+   * by the Compose file.
+   */
   slotId?: string;
-  /** Path of such a volume in the container. */
+  /** Mount path in the container. Set only if the volume is declared by the image. */
   target?: string;
 }
 
-/** Returns the copies to make. A volume is listed several times if it would have several sources. */
+/**
+ * Returns the Docker volumes to copy. A target volume appears more than once if it has several possible
+ * sources.
+ */
 export function volumeCopies(move: Move): VolumeCopy[] {
   const all = move.application.services.flatMap((service) => [
     ...service.template!.mounts.flatMap((mount) =>
@@ -47,13 +56,17 @@ export function volumeCopies(move: Move): VolumeCopy[] {
   );
 }
 
-/** Returns Docker's volume that Compose would mount for a mount of the Compose file, or else those that the containers have there. */
+/**
+ * Returns the Docker volumes that correspond to a mount in the Compose file: the named volume that Compose
+ * would use, or else the volumes that the service's containers have at that path.
+ */
 export function sourcesOf(
   { type, source, target }: Mount,
   move: Move & { service: Service },
 ): DockerVolume[] {
   const { application: { name }, project, docker, service } = move;
-  // `APP.FOLDER` stands for a folder, and `APP.SERVICE..PATH` for an anonymous volume.
+  // Skip `APP.FOLDER`, which is the volume of a project directory. `APP.SERVICE..PATH` is an anonymous
+  // volume.
   if (type !== "volume" || (source.startsWith(`${name}.`) && !source.includes(".."))) return [];
   const named =
     project.volumes.find((each) =>
@@ -65,7 +78,10 @@ export function sourcesOf(
   return found.filter(({ Options }) => Options?.type !== "tmpfs");
 }
 
-/** Returns the copies of the anonymous volumes that the Compose file does not mention, which the image declares. */
+/**
+ * Returns the copies for a service's anonymous volumes that are declared only by its image, and not in the
+ * Compose file.
+ */
 export function declaredCopies(
   service: Service,
   { application: { name: application }, project, docker }: Move,
@@ -105,17 +121,20 @@ export function hostnamesOf(
 export function portsOf({ containers }: DockerProject): number[] {
   const bindings = containers.filter(({ State }) => State.Running)
     .flatMap(({ HostConfig }) => Object.values(HostConfig.PortBindings ?? {}).flatMap((each) => each ?? []));
-  // Of a range, Docker and Hypercore both take the first.
+  // For a port range, Docker and Hypercore both use the first port.
   return [...new Set(bindings.map(({ HostPort }) => parseInt(HostPort)).filter((port) => port > 0))];
 }
 
-/** Returns why a move cannot be made, with the way out; undefined if it can. */
+/** Returns why the migration is impossible, with a remedy. Returns undefined if it is possible. */
 export function moveProblem(move: Move, copies: readonly VolumeCopy[]): string | undefined {
   return containerProblem(move, copies) ?? proxiedPortProblem(move) ??
     copies.map((copy) => copyProblem(copy, { move, copies })).find(Boolean);
 }
 
-/** Docker ignores `app_protocol`, so a service that has seen its visitors there would get them all from a private address here. */
+/**
+ * Returns an error if `app_protocol` would send a port through the HTTP proxy. Docker ignores that key, so a
+ * service that saw its clients' addresses in Docker would now see only a private address.
+ */
 function proxiedPortProblem({ application }: Move): string | undefined {
   for (const { name, template, isDisabled } of application.services) {
     const [port] = isDisabled ? [] : template!.ownPorts;
@@ -135,7 +154,7 @@ function containerProblem(
     const service = serviceOf(container);
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
-      if (isTraefikImage(container.Config.Image)) continue; // the nodes do its work
+      if (isTraefikImage(container.Config.Image)) continue; // the nodes' own proxies replace Traefik
       return `Docker runs the service ${service}, which this deployment does not include; add the -f or --profile that defines it, or run "docker stop ${name}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));
@@ -152,7 +171,9 @@ function containerProblem(
   }
 }
 
-/** Returns the folders of the node that are about to be copied into volumes, and to which a container can write. */
+/**
+ * Returns the host directories that are about to be copied into volumes, and that the container can write to.
+ */
 function copiedFolders({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
   const all = folders?.volumes ?? [];
   const written = Mounts.flatMap(({ Type, Source, RW }) => Type === "bind" && RW ? Source : [])
@@ -186,13 +207,14 @@ function copyProblem(
   }
 }
 
-/** Returns the names of the project's volumes that are not copied. */
+/** Returns the names of the project's Docker volumes that the migration does not copy. */
 export function volumesLeft({ project, docker }: Move, copies: readonly VolumeCopy[]): string[] {
   const all = [
     ...project.volumes,
     ...project.containers.flatMap((each) => [...volumesOf(each, docker).values()]),
   ];
-  // One with options is a folder or memory, which the Compose file mounts here too.
+  // Skip volumes with driver options. They are bind mounts or tmpfs, which the Compose file also sets up in
+  // the cluster.
   return [...new Set(all)].filter((volume) =>
     Object.keys(volume.Options ?? {}).length === 0 && !copies.some(({ source }) => source === volume)
   ).map(({ Name }) => Name);
@@ -205,7 +227,7 @@ export function containersOf(
   return containers.filter((container) => serviceOf(container) === name);
 }
 
-/** Returns the volumes of a container by their paths in it. */
+/** Returns a container's volumes, by mount path. */
 export function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState): Map<string, DockerVolume> {
   return new Map(Mounts.flatMap(({ Name, Destination }) => {
     const volume = volumes.find((each) => each.Name === Name);
