@@ -1,4 +1,7 @@
-/** How `up` merges the services of its files into a deployed application, by the rules of Docker Compose. */
+/**
+ * Merges the services in the Compose files of `up` into a deployed application, following the rules of Docker
+ * Compose.
+ */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Merge, Service, ServiceRelease, SharedData } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -12,13 +15,16 @@ import { isSuspended, type Observed } from "./core/troubles.ts";
 /** The services of an application after a merge. */
 export interface Merged {
   services: Service[];
-  /** Names of those that get the settings of the files. */
+  /** Names of the services that get their settings from the Compose files. */
   updated: string[];
-  /** Names of those that stay although the files lack them. */
+  /** Names of the deployed services that are kept although the Compose files do not define them. */
   orphans: string[];
 }
 
-/** Merges the `chosen` ones of the `declared` services into the `deployed` ones. An orphan without replicas is dropped. */
+/**
+ * Merges the `declared` services that are named in `chosen` into the `deployed` services. An orphaned service
+ * without replicas is dropped.
+ */
 export function mergeServices(
   declared: readonly Service[],
   { deployed, chosen, merge }: {
@@ -39,7 +45,8 @@ export function mergeServices(
   const all = [...own, ...others];
   const names = new Set(all.map(({ name }) => name));
   return {
-    // A dependency is absent after `--no-deps`, or if it was an orphan.
+    // Mark dependencies on absent services as optional. A dependency can be absent after `--no-deps`, or if
+    // it was a removed orphan.
     services: all.map((service) => ({
       ...service,
       dependsOn: service.dependsOn.map((each) =>
@@ -52,8 +59,8 @@ export function mergeServices(
 }
 
 /**
- * Returns why a new service cannot start beside an orphan, as after a renaming; undefined if all can. `deployed`
- * names the services that have replicas.
+ * Returns why a new service cannot start next to an orphaned service, which typically happens after a rename.
+ * Returns undefined if there is no conflict. `deployed` names the services that have replicas.
  */
 export function orphanProblem(
   { services, updated, orphans }: Merged,
@@ -61,7 +68,10 @@ export function orphanProblem(
     application: string;
     deployed: readonly string[];
     running: readonly string[];
-    /** What the nodes have found by comparing mounts, if they were asked already. */
+    /**
+     * Pairs of services that the nodes found to write to the same files. Absent if the nodes have not been
+     * asked yet.
+     */
     sharedData?: readonly SharedData[];
   },
 ): string | undefined {
@@ -86,7 +96,7 @@ export function orphanProblem(
   }
 }
 
-/** Returns the names of the services with a replica that has neither ended nor been stopped. */
+/** Returns the names of the services that have a replica that has neither finished nor been stopped. */
 export function runningServices(releases: readonly ServiceRelease[], observed: Observed): string[] {
   const runs = (id: string) => {
     const workload = observed.instances.get(id)?.workload;
@@ -97,8 +107,9 @@ export function runningServices(releases: readonly ServiceRelease[], observed: O
 }
 
 /**
- * Returns the `chosen` services that may be one-shot jobs which nothing needs: they have no restart policy, port, health check or
- * dependent, and do not replace a `running` version. Returns none if only one is chosen, since its failure is then the result.
+ * Returns the `chosen` services that may be one-shot jobs on which nothing depends. They have no restart
+ * policy, port, health check or dependent service, and do not replace a `running` version. Returns none if
+ * only one service is chosen, because its failure is then the command's result.
  */
 export function sideJobs(
   services: readonly Service[],
@@ -112,12 +123,12 @@ export function sideJobs(
     .filter((name) => chosen.includes(name) && !running.includes(name) && !needed.includes(name));
 }
 
-/** Reports whether no restart policy asks to run a service again after a failure. */
+/** Returns whether a service has no restart policy, and so is not restarted after a failure. */
 export function runsOnce({ restart }: Pick<VmSpawnRequest, "restart">): boolean {
   return restart === "" || restart === "no";
 }
 
-/** Returns the paths to which a workload can write. Those in volumes begin with "the volume NAME". */
+/** Returns the paths to which a workload can write. A path inside a volume begins with "the volume NAME". */
 function writtenData(template: VmSpawnRequest): string[] {
   const volumes = template.mounts.filter(({ type, source, readOnly }) =>
     type === "volume" && source !== "" && !readOnly

@@ -1,7 +1,7 @@
 /**
- * Applications: which replicas of which services should exist, and how they get there.
- * A deploy writes a record (app_changes.ts); app_watcher.ts then wakes app_controller.ts, which compares it with the cluster.
- * core/ makes the controller's decisions, without I/O.
+ * Applications: decides which replicas of which services should exist, and starts and stops them. A deploy
+ * writes a record (app_changes.ts). app_watcher.ts then wakes app_controller.ts, which compares the record
+ * with the state of the cluster. core/ makes the controller's decisions, without I/O.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
@@ -123,10 +123,13 @@ export interface AppsOptions
   log: Log;
 }
 
-/** The applications of the cluster, as this node takes part in them. */
+/** This node's components for running the cluster's applications. */
 export interface Apps extends Feature {
   store: AppStore;
-  /** Wakes the controller when records or replicas change. Start it once the effects of the cluster are performed. */
+  /**
+   * Wakes the controller when records or replicas change. Start it only after the node has begun to perform
+   * the cluster core's effects.
+   */
   watcher: AppWatcher;
   replicaBackups: ReplicaBackups;
   restorePoints: RestorePoints;
@@ -140,7 +143,7 @@ export interface Apps extends Feature {
   imageUpdates: ImageUpdates;
 }
 
-/** Starts this node's application controller, and opens the service for applications. */
+/** Starts this node's application controller, and opens the API service for applications. */
 export function openApps(options: AppsOptions): Apps {
   const {
     config,
@@ -464,12 +467,13 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "declaredCopies declaredReplicas"),
         ...all("free", "excludedFolders"),
       }),
-      // Only `checkout` reads a project, and does not trust it.
+      // A project's fields need no limits for scoped tokens: only `checkout` reads them, and it does not
+      // trust them.
       rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
-      // Only the application's own volumes count.
+      // The volume names need no check, because the handler considers only the application's own volumes.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),

@@ -54,35 +54,41 @@ export interface PreflightOptions {
   network: Pick<PeerNetwork, "peer">;
 }
 
-/** A revision to check, and the start of error messages about it. */
+/** A revision to check. `action` is used at the start of error messages. */
 interface Subject extends Pick<StoredRevision, "key" | "value"> {
   action: string;
   signal?: AbortSignal;
   isDryRun?: boolean;
   takeOver?: TakeOver;
-  /** See `DeployRequest`. */
+  /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** By service name, the name of the node on which it should start. */
+  /** The name of the node on which each service should start, by service name. */
   sourceNodes?: ReadonlyMap<string, string>;
-  /** Set if a mirrored, covered project is deployed. */
+  /** Set if the deployed project's directory is a managed directory with mirrors. */
   covered?: CoveredProject;
-  /** The volumes that move before the rollout. */
+  /** The volumes that will be moved before the rollout. */
   left?: readonly LeftGroup[];
 }
 
 /** A replica that the rollout would start. */
 interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
-  /** Id of the replica that it replaces. */
+  /** Id of the old replica that the new one replaces. */
   formerId?: string;
   eligibility: Eligibility;
 }
 
-/** What a rollout would do. `ending` are those of the `replaced` instances that make room before it succeeds. */
+/**
+ * The replicas that a rollout would start and replace. `ending` lists the `replaced` instances that stop, and
+ * so free their capacity, before the rollout succeeds.
+ */
 interface Turnover {
   starts: Start[];
   replaced: ListedInstance[];
   ending: ListedInstance[];
-  /** Those that stop before their successors start, but only in their turn of a rolling update. */
+  /**
+   * The replaced instances that stop before their successors start, but only when a rolling update reaches
+   * them.
+   */
   yielding: ListedInstance[];
   /** The replaced instances of services that the revision no longer has. */
   removed: ListedInstance[];
@@ -97,8 +103,9 @@ export class Preflight {
   }
 
   /**
-   * Returns where they find room, whose data they take, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
-   * if no node takes a replica, or if they do not fit together.
+   * Returns where the new replicas fit, which old services' data they use, and warnings about nodes that do
+   * not respond or cannot open a port. Throws `RuntimeError` if no node accepts a replica, or if the replicas
+   * do not all fit.
    */
   async check(
     application: string,
@@ -127,7 +134,7 @@ export class Preflight {
     const pinned = subject.takeOver ? this.#pinHere(turnover.starts) : {};
     const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds)
       .sort((a, b) => a.length - b.length);
-    // Nodes that get no replica still open the host ports.
+    // Also ask the nodes that get no replica, because they open the host ports too.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
     const rooms = new Map<string, Room>();
     const usedMib: Record<string, number> = {};
@@ -145,7 +152,8 @@ export class Preflight {
             signal: subject.signal,
           });
           if (room !== undefined) rooms.set(nodeId, room);
-          // If all old replicas stop first, the update adds nothing. It may be the cure for a full memory.
+          // Ignore the measured memory use if all old replicas stop first. Such an update adds no load, and
+          // may be the fix for a node that is out of memory.
           if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
           for (const each of sharedData) shared.set(`${each.service} ${each.earlierService}`, each);
           warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));
@@ -155,7 +163,8 @@ export class Preflight {
         ...each,
         nodeIds: each.nodeIds.filter((id) => rooms.has(id)),
       }));
-      // Nodes that were not asked yet may have room for all.
+      // Count on the capacity of old replicas only after all nodes were asked, because an unasked node may
+      // have capacity for all new replicas.
       const predecessors = unasked.length > 0
         ? []
         : this.#predecessors(application, { ...turnover, usedMib });
@@ -181,8 +190,8 @@ export class Preflight {
   }
 
   /**
-   * Returns a warning if the revision would be refused once a build has changed the images of services that it keeps so far. A dry run
-   * comes before the build, and cannot know.
+   * Returns a warning if the revision would be rejected once a build has changed the images of services that
+   * look unchanged so far. A dry run happens before the build, so it cannot know which images will change.
    */
   async checkRebuilds(application: string, subject: Subject & Pick<Plan, "changes">): Promise<string[]> {
     const { value, changes } = subject;
@@ -205,7 +214,10 @@ export class Preflight {
     }
   }
 
-  /** Throws `precondition` if a path or a device of this node would keep a covered project from failing over. */
+  /**
+   * Throws `precondition` if a path or device of this node would prevent a project in a managed directory
+   * from failing over.
+   */
   async #requireFailover(
     application: string,
     { covered, key, value, action, signal }: Subject & { covered: CoveredProject },
@@ -224,7 +236,7 @@ export class Preflight {
       ? []
       : core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
     const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
-    // A node that is not asked, or does not answer, may have all that it takes.
+    // Assume that a node that is not asked, or does not respond, has all required paths and devices.
     const refusals = await Promise.all(others.map(async (node, at) => {
       const isAsked = at < MAX_ASKED && couldTake(node);
       const answer = isAsked
@@ -282,7 +294,8 @@ export class Preflight {
           ? before.nodeId
           : replica.node?.id,
         ...moving && { dataFrom: moving.from, to: moving.to },
-        // Policies do not count the workload with this id.
+        // Placement policies ignore the workload with this id. Use the old replica's id if it stops before
+        // the new one starts.
         id: before && (ending.has(before) || pace?.stopFirst) ? before.workload.id : replica.id,
         signal,
       }).catch((error) => {
@@ -303,7 +316,10 @@ export class Preflight {
     return { starts, replaced, ending: [...ending], yielding, removed };
   }
 
-  /** Keeps the replicas of a `TakeOver` that have pinned folders on this node, where their data is. Returns its id by their ids. */
+  /**
+   * In a migration from Docker, keeps the replicas with pinned directories on this node, where their data is.
+   * Returns a map from their ids to this node's id.
+   */
   #pinHere(starts: readonly Start[]): Record<string, string> {
     const { nodeId, core } = this.#options;
     const others = core.nodes().filter(({ id }) => id !== nodeId);
@@ -316,7 +332,7 @@ export class Preflight {
     return Object.fromEntries(pinned.map(({ id }) => [id, nodeId]));
   }
 
-  /** Returns the replaced replicas whose room the nodes do not report as free. */
+  /** Returns the replaced replicas whose capacity the nodes still count as used. */
   #predecessors(application: string, { replaced, ending, usedMib }: Turnover & Measured): Predecessor[] {
     const { store } = this.#options;
     const releases = store.revisions(application).flatMap(({ value }) => value.services);
@@ -336,7 +352,10 @@ export class Preflight {
     });
   }
 
-  /** Asks a node, and excludes it for the replicas that it refuses. `room` is absent if it does not answer. */
+  /**
+   * Asks a node whether it would accept the new replicas, and excludes it for those that it rejects. `room`
+   * in the result is absent if the node does not respond.
+   */
   async #survey(
     nodeId: string,
     options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
@@ -361,7 +380,8 @@ export class Preflight {
       for (const [at, replicas] of services.entries()) {
         const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
         const { name: service, template } = replicas[0].service;
-        // A node that cannot compare mounts may have any removed service on the data.
+        // If the node cannot compare mounts, assume that every removed service with data there uses the same
+        // files.
         const earlier = answer.hasComparedMounts || !hasData(template!)
           ? servicesOnSameData
           : servicesWithData(options.removed, nodeId);
@@ -383,7 +403,10 @@ export class Preflight {
     }
   }
 
-  /** Reports whether the names of volumes and paths already show that a request shares files with all replicas of a service. */
+  /**
+   * Returns whether the volume names and paths alone show that a spawn request shares files with all replicas
+   * of a service.
+   */
   #isEvident(request: VmSpawnRequest, service: string): boolean {
     return this.#options.core.replicas(request.replica!.application)
       .filter(({ workload }) => workload.sourceRequest?.replica?.service === service)
@@ -416,7 +439,10 @@ export class Preflight {
   }
 }
 
-/** Returns the replicas with the nodes that have not refused them so far. Throws if one has none. */
+/**
+ * Returns the new replicas, each with the nodes that have not rejected it so far. Throws if no node is left
+ * for a replica.
+ */
 function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Measured): Successor[] {
   return starts.map(({ service, eligibility, formerId = "", ...rest }) => {
     const needs = expectedUsage(specOf(service), usedMib?.[formerId]);
@@ -434,18 +460,21 @@ function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Me
   });
 }
 
-/** Returns the services of those instances that have data on a node. */
+/** Returns the service names of the given instances that have data on the node `nodeId`. */
 function servicesWithData(instances: readonly ListedInstance[], nodeId: string): string[] {
   return instances.filter((each) => each.nodeId === nodeId && hasData(each.workload.sourceRequest!))
     .map(({ workload }) => workload.sourceRequest!.replica!.service);
 }
 
 interface Measured {
-  /** Memory that the replaced replicas use, by their ids. */
+  /** Measured memory use of the replaced replicas in MiB, by workload id. */
   usedMib?: Readonly<Record<string, number>>;
 }
 
-/** Returns what a replica takes of a node, if it uses as much memory as was measured for it or its predecessor. */
+/**
+ * Returns the resources that a replica is expected to use, assuming at least the memory use that was measured
+ * for it or its predecessor.
+ */
 function expectedUsage(spec: WorkloadSpec, usedMib = 0): Usage {
   const usage = usageOf([spec]);
   const usedBytes = Math.min(usedMib * 2 ** 20, spec.usesFreeMemory ? Infinity : spec.memoryBytes);
@@ -463,7 +492,7 @@ function roomOf(answer: PreviewResponse): Room {
   };
 }
 
-/** Returns each text once, after the names of its nodes. */
+/** Merges identical warnings from several nodes into one line that starts with the nodes' names. */
 function combined(warnings: readonly { name: string; text: string }[]): string[] {
   return Array.from(
     Map.groupBy(warnings, ({ text }) => text),

@@ -11,7 +11,7 @@ import type { Workload } from "../../workloads/workload.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 
-/** Delay before a failed change of a replica's settings is repeated, milliseconds. */
+/** Delay before retrying a failed change of a replica's backup settings, in milliseconds. */
 const RETRY_MS = 5_000;
 
 export interface ReplicaBackupsOptions {
@@ -24,10 +24,13 @@ export interface ReplicaBackupsOptions {
   log: Log;
 }
 
-/** Tells the backups of this node's replicas what their applications say: the settings, and which volumes belong together. */
+/**
+ * Applies the applications' backup settings to this node's replicas, and determines which volumes are backed
+ * up together.
+ */
 export class ReplicaBackups {
   readonly #options: ReplicaBackupsOptions;
-  /** Ids of the replicas whose settings are being changed. */
+  /** Ids of the replicas whose backup settings are being changed. */
   readonly #changing = new Set<string>();
 
   constructor(options: ReplicaBackupsOptions) {
@@ -35,8 +38,9 @@ export class ReplicaBackups {
   }
 
   /**
-   * Returns the volumes of a workload's group, and what its periodic backup includes: also the other volumes of its application that are
-   * on reachable nodes, and are backed up at least as often.
+   * Returns two sets of volumes for a workload's backups. `group` has the volumes that must stay on one node
+   * with the workload. `joint` is what a periodic backup includes: the group, plus the application's other
+   * volumes that are on reachable nodes and are backed up at least as often.
    */
   scopesOf(workload: Workload): { group: BackupScope; joint: BackupScope } {
     const { nodeId, store, appVolumes, manager, core } = this.#options;
@@ -60,7 +64,7 @@ export class ReplicaBackups {
     return { group: scope(own), joint: scope([...own, ...others]) };
   }
 
-  /** Gives the replicas of an application the backup settings of their revision. */
+  /** Updates the backup settings of an application's local replicas to match their revision. */
   adjust(application: string): void {
     const { store, manager, signal, log } = this.#options;
     const replicas = manager.list().filter((each) => this.#replicaOf(each)?.application === application);

@@ -17,7 +17,7 @@ import { observe, type Observed, troublesOf } from "./core/troubles.ts";
 import { followRollout, outcomeOf, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 import type { Suspensions } from "./suspensions.ts";
 
-/** Interval at which the uptime of a restarted replica is checked, milliseconds. */
+/** How often the uptime of a restarted replica is checked, in milliseconds. */
 const POLL_MS = 250;
 
 export interface RestartsOptions extends RolloutSources {
@@ -30,15 +30,15 @@ export interface RestartsOptions extends RolloutSources {
 }
 
 export interface RestartOptions extends ChangeOptions {
-  /** Empty for all. */
+  /** Names of the services to restart. Empty for all services. */
   services: readonly string[];
-  /** Time between stop signal and SIGKILL, milliseconds; that of each service by default. */
+  /** Time between the stop signal and SIGKILL, in milliseconds. Defaults to each service's own setting. */
   graceMs?: number;
-  /** Ends the restart after the current replica. */
+  /** Aborting this signal stops the restart after the current replica. */
   signal: AbortSignal;
 }
 
-/** One restart of an application. */
+/** The state of one `restart` command for an application. */
 interface Run extends RestartOptions {
   application: string;
   action: string;
@@ -57,13 +57,15 @@ export class Restarts {
   }
 
   /**
-   * Yields the progress and the outcome. Ends at the first replica that does not get ready, with its problem in the outcome. Throws
-   * `precondition` during a rollout, and, before it restarts anything, `unavailable` if a replica is on no reachable node.
+   * Restarts an application's replicas, and yields the progress and the outcome. Stops at the first replica
+   * that does not become ready, and reports its problem in the outcome. Throws `precondition` during a
+   * rollout. Throws `unavailable`, before restarting anything, if a replica is not on a reachable node.
    */
   async *restart(application: string, options: RestartOptions): AsyncGenerator<RolloutMessage> {
     const { store, manager, appLocks } = this.#options;
     const run: Run = { ...options, application, action: `restart "${application}"`, generations: new Map() };
-    // Taking the lock fetches what the previous command has written on another node. Holding it would keep a deploy waiting.
+    // Take the lock only to fetch the records that the previous command wrote on another node. Holding it
+    // would block deploys.
     await (await appLocks.take(application, run)).release();
     let problem: string | undefined;
     for (const step of this.#plan(run)) {
@@ -71,7 +73,7 @@ export class Restarts {
       problem = yield* step.kind === "rerun" ? this.#rerun(step.ids, run) : this.#perform(step, run);
       if (problem !== undefined) break;
     }
-    // The client may connect at once, and the rules of published ports take a moment.
+    // Wait until the rules for published ports are installed, because the client may connect at once.
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
     const troubles = troublesOf(store.revision(application, key)?.services ?? [], this.#observe(run));
@@ -81,7 +83,10 @@ export class Restarts {
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
   }
 
-  /** Returns a warning for each restarted replica that has copies of its project's files. People restart to apply an edit. */
+  /**
+   * Returns a warning for each restarted replica that runs with copies of its project's files, away from the
+   * home node. Users often restart to apply an edit, which such a replica does not see.
+   */
   #unseenEdits(run: Run): string[] {
     return [...this.#observe(run).instances].flatMap(([id, { nodeName, workload: { sourceRequest } }]) => {
       const home = sourceRequest && preferredHome(sourceRequest);
@@ -144,11 +149,11 @@ export class Restarts {
     return revision.services;
   }
 
-  /** Returns the problem if the rollout of the new containers fails. */
+  /** Reruns finished replicas in new containers. Returns the problem if that rollout fails. */
   async *#rerun(ids: readonly string[], run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
     const { changes } = this.#options;
     const { application, by, client, signal } = run;
-    // Another command may have replaced them meanwhile.
+    // Another command may have replaced these replicas in the meantime.
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))) {
       return undefined;
     }
@@ -161,11 +166,14 @@ export class Restarts {
     }
   }
 
-  /** Returns the problem if the replica does not get ready. */
+  /**
+   * Performs one restart step and yields its progress. Returns the problem if the replica does not become
+   * ready.
+   */
   async *#perform(step: ReplicaStep, run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
     const { kind, replica } = step;
     const { id, slot, release } = replica;
-    // A rollout has replaced it since the plan was made.
+    // Skip the replica if a rollout has replaced it since the restart was planned.
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.includes(id))) return undefined;
     const progress = (state: string): RolloutMessage => {
       const text = [state, this.#observe(run).instances.get(id)?.nodeName].filter(Boolean).join(" on ");
@@ -177,7 +185,10 @@ export class Restarts {
     if (kind !== "begin") yield progress("restarted");
   }
 
-  /** Performs a step while no other restart, and no move of a stateful set's member, stops a replica of the application. */
+  /**
+   * Performs a restart step under a lock, so that no other restart or move of a stateful set's member stops
+   * one of the application's replicas at the same time.
+   */
   async #takeTurn(step: ReplicaStep, run: Run): Promise<string | undefined> {
     const { locks } = this.#options;
     const { application, signal } = run;
@@ -196,7 +207,7 @@ export class Restarts {
   async #begin({ replica: { id } }: ReplicaStep, run: Run): Promise<string | undefined> {
     const instance = this.#observe(run).instances.get(id);
     if (!instance?.isLive) return absenceOf(instance);
-    // Its node refuses to restart a process that it is starting anyway.
+    // Skip a replica that is already starting, because its node would reject the restart.
     if (instance.workload.status === "starting") return undefined;
     run.generations.set(id, instance.workload.generation);
     return await this.#options.suspensions.control(instance, { ...run, verb: "restart" }).then(

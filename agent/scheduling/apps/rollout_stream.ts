@@ -30,9 +30,15 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
  * report.
  */
 export const POLL_MS = 1_000;
-/** Time for which a change without effect waits for a service that is down, milliseconds. This node's view may be behind. */
+/**
+ * How long a change that alters nothing waits for a service that is down, in milliseconds. This node's view
+ * may be out of date.
+ */
 const RECOVERY_MS = 5_000;
-/** The same while a replica is starting or about to, as after a failed update. */
+/**
+ * Used instead of {@linkcode RECOVERY_MS} while a replica is starting or about to start, for example after a
+ * failed update. In milliseconds.
+ */
 const START_MS = 60_000;
 
 export interface RolloutSources {
@@ -45,20 +51,24 @@ export interface RolloutSources {
   protections: Pick<RouteProtections, "wanted" | "confirm">;
 }
 
-/** What a client waits for. */
+/** Options for following a rollout on behalf of a client. */
 export interface Following {
   sources: RolloutSources;
-  /** Starts the stopped replicas that the change needs. */
+  /**
+   * Progress messages from starting the stopped replicas that the change needs. Iterating performs the
+   * starts.
+   */
   starts?: AsyncIterable<RolloutMessage>;
-  /** The services that the client has asked to run; empty for all. */
+  /** The services that the client has asked to run. Empty for all services. */
   named?: readonly string[];
   merge?: Merge;
   signal: AbortSignal;
 }
 
 /**
- * Yields the plan of a change, the progress of its rollout, and the outcome. Aborting the signal ends the stream, but not the
- * rollout. Throws `precondition` after `Merge.wait_seconds`.
+ * Yields the plan of a change, the progress of its rollout, and the outcome. Aborting the signal ends the
+ * stream, but not the rollout. Throws `precondition` if the replicas are not ready after
+ * `Merge.wait_seconds`.
  */
 export async function* followRollout(
   name: string,
@@ -79,7 +89,7 @@ export async function* followRollout(
       const result = end.problem === undefined
         ? await settle(name, { plan, revision }, { ...following, checkPatience })
         : { ...end, problem: end.problem + keptText(name, sources) };
-      // The client may connect at once, and the rules of published ports take a moment.
+      // Wait until the rules for published ports are installed, because the client may connect at once.
       await sources.manager.syncRoutes();
       const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, ...result });
       if (outcome.problem === "" && before !== undefined) {
@@ -93,7 +103,10 @@ export async function* followRollout(
   }
 }
 
-/** Returns a function that throws once the replicas of a revision have had `Merge.wait_seconds` to get ready. It counts the time between its calls. */
+/**
+ * Returns a function to call repeatedly, which throws once the revision's replicas have had
+ * `Merge.wait_seconds` to become ready. It adds up the time between calls.
+ */
 function patienceFor(
   name: string,
   { sources: { core, store }, merge, revision }: Following & { revision: string },
@@ -110,7 +123,8 @@ function patienceFor(
         `Cannot deploy "${name}": it is not ready after ${merge.waitSeconds} s`,
       );
     }
-    // Until a new replica runs, the time goes into downloads and the stops of old ones.
+    // Count time only once a new replica is running. Before that, the time is spent on downloads and on
+    // stopping old replicas.
     const hasBegun = outcomeOf(name, revision, store) !== undefined ||
       core.replicas(name).some(({ workload: { status, health, sourceRequest } }) =>
         sourceRequest?.replica?.revision === revision && ["running", "backing-off"].includes(status) &&
@@ -122,9 +136,10 @@ function patienceFor(
 }
 
 /**
- * Waits until the replicas that a successful rollout has scaled away have stopped, and returns how the application runs then. If there
- * was nothing to change, a named service that is down is a problem. After a merge, also waits for the removed orphans, and for the health
- * checks of replicas that were stopped.
+ * After a successful rollout, waits until the surplus replicas of scaled-down services have stopped, and
+ * returns the application's state. If the change altered nothing, a named service that is down counts as a
+ * problem. After `up`, also waits for removed orphans to stop, and for the health checks of replicas that had
+ * been stopped.
  */
 async function settle(
   name: string,
@@ -220,24 +235,28 @@ function* newSteps(
   }
 }
 
-/** Yields the plan of a removal, and the outcome with its volumes once all replicas have ended and the records are removed. */
+/**
+ * Yields the plan of a removal. Once all replicas have stopped and the records are deleted, yields the
+ * outcome, which says what happened to each volume.
+ */
 export async function* followRemoval(
   name: string,
   { plan, volumes, removesVolumes }: Removal,
   { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
-  // A deleted volume is no longer listed, and a replica that was starting can still create one.
+  // Collect the volumes throughout the removal. A deleted volume is no longer listed, and a replica that was
+  // starting can still create one.
   const seen = new Map<string, AppVolume>();
   const look = () => volumes().forEach((volume) => seen.set(`${volume.name}@${volume.nodeId}`, volume));
   look();
   yield { event: { case: "plan", value: plan } };
   for (let record; (record = sources.store.record(name))?.isRemoving; look()) {
-    // Another client can add the deletion of the volumes, or withdraw it.
+    // Another client can change whether the volumes are deleted while the removal is in progress.
     removesVolumes = record.removesVolumes;
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
-  // The controller's removal of the records can arrive before the states of the replicas' nodes.
+  // Fetch the states of the replicas' nodes, because the deletion of the records can arrive before them.
   const listed = sources.core.replicas(name).filter(({ isLive, isSelf }) => isLive && !isSelf);
   await Promise.all(
     Array.from(new Set(listed.map(({ nodeId }) => nodeId)), (nodeId) => sources.states.catchUp(nodeId)),

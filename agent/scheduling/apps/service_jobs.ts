@@ -62,7 +62,10 @@ export interface ServiceJobsOptions extends AppFoldersOptions {
   newId: () => string;
 }
 
-/** Starts the jobs of `run SERVICE`: workloads with the settings and data of a service, which are no replicas of it. */
+/**
+ * Starts the jobs of `run SERVICE`. A job is a workload that has a service's settings and data, but is not
+ * one of its replicas.
+ */
 export class ServiceJobs {
   readonly #options: ServiceJobsOptions;
 
@@ -70,7 +73,10 @@ export class ServiceJobs {
     this.#options = options;
   }
 
-  /** Starts a job of the only service of `application`, which is validated like a deployment. Throws `not-found` before the first one. */
+  /**
+   * Starts a job for the single service in `application`, which is validated like a deployment. Throws
+   * `not-found` if the application has not been deployed.
+   */
   async run(
     application: Application,
     { isTemporary, isDetached, ...options }: ChangeOptions & { isTemporary: boolean; isDetached?: boolean },
@@ -89,7 +95,7 @@ export class ServiceJobs {
     const [given] = application.services;
     const releases = revision.services;
     const before = releases.map(({ service }) => service!);
-    // Only the job can have a time to live.
+    // Validate the service without its time to live, which is allowed only for the job.
     const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
     checkApplication({
       ...application,
@@ -134,7 +140,10 @@ export class ServiceJobs {
     return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };
   }
 
-  /** Checks the job's mounts, and records the volumes that it is the first to write. Its choices hold only for itself. */
+  /**
+   * Checks the job's mounts, and records the volumes that the job is the first to write. The user's
+   * keep/switch choices apply only to this job.
+   */
   async #guard(
     asked: Application,
     options: ChangeOptions & { action: string },
@@ -146,7 +155,8 @@ export class ServiceJobs {
     const lock = await locks.take(application, options);
     try {
       const folders = new AppFolders(this.#options).of(application);
-      // A job has its own definition of a service, but writes no record of the application.
+      // Check the author here, because a job defines a service but does not go through `putRecord`, which
+      // normally checks that.
       checkAuthor(application, { store, client: options.client, action, definesServices: true });
       projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
       const services = given.map((each) => withFolderVolumes(each, folders.volumes));
@@ -155,7 +165,7 @@ export class ServiceJobs {
         signal,
       );
       const next = projects.afterJob(asked, { ...options, ...guarded });
-      // Mounts that only flags add do not belong to the service.
+      // Do not record mounts that only the job's flags add, because they do not belong to the service.
       const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
       const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
       if (sources.choices.length === 0) await store.putFolders(application, { ...next, mounts });
@@ -165,7 +175,7 @@ export class ServiceJobs {
     }
   }
 
-  /** Removes the jobs of an application, also those that still run. */
+  /** Removes all jobs of an application, including running ones. */
   async removeAll(application: string, { by }: ChangeOptions): Promise<void> {
     const { core, calls } = this.#options;
     const jobs = core.list().filter(({ workload }) =>
@@ -175,14 +185,20 @@ export class ServiceJobs {
   }
 }
 
-/** Returns a service with the network that its replicas join and, if it is global, with the node and volumes of the first one. */
+/**
+ * Resolves a service's template as for its first replica: with the network namespace that it joins and, for a
+ * global service, with that replica's node and volumes.
+ */
 function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
   const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};
   const own = create(ServiceReleaseSchema, { service, nodes, replicaIds: [""] });
   return desiredReplicas({ services: [own, ...releases] })[0].release.service!;
 }
 
-/** Returns the request for a job of a service. It gets none of the service's requests, and runs where its folders are. */
+/**
+ * Returns the spawn request for a job of a service. The job receives none of the service's traffic, and runs
+ * on the node that has the service's pinned directories.
+ */
 function jobRequest(
   service: Service,
   { id, application, isTemporary, isDetached, replicas }: {

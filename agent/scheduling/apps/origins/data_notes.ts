@@ -6,14 +6,20 @@ import { tiedGroups } from "../core/service_groups.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];
-  /** Nodes on which the application has used pinned folders. */
+  /** The nodes on which the application has used pinned directories. */
   uses: readonly FolderUse[];
   isReachable: (nodeId: string) => boolean;
-  /** Reports whether a path of a node is in a covered folder, which has the same files on every home. */
+  /**
+   * Returns whether a path on a node is inside a managed directory, whose files follow the application to any
+   * home node.
+   */
   isInPlace: (path: string, node: string) => boolean;
 }
 
-/** Returns what a change means for the data of the services that it starts replicas of, as sentences for its plan. */
+/**
+ * Returns the messages for a plan that explain how a change affects the data of the services whose replicas
+ * it starts.
+ */
 export function dataNotes(
   services: readonly Service[],
   options: DataNotesOptions,
@@ -41,7 +47,10 @@ export function dataNotes(
   };
 }
 
-/** Says on which node a service finds its folders. `isRisk` means that its data is on another node, or on an unreachable one. */
+/**
+ * Returns a note on which node a service's bind-mounted directories are. `isRisk` means that the data is on a
+ * different or an unreachable node.
+ */
 function folderNote(
   { name, template }: Service,
   { uses, isReachable, isInPlace, action }: DataNotesOptions & { action: string },
@@ -87,7 +96,10 @@ function sharingWarning(service: Service): string[] {
   ];
 }
 
-/** Warns of services that stay on their node, while one with the same folder names another. */
+/**
+ * Returns a warning for each service that stays on its node, while this service mounts the same directory but
+ * names a different node.
+ */
 function partingWarnings(
   { name, template }: Service,
   { services, uses }: { services: readonly Service[]; uses: readonly FolderUse[] },

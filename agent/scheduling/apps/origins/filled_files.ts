@@ -1,4 +1,7 @@
-/** Most small files that are mounted without `:ro` are settings that no service writes. Until one does, they are replaced whole. */
+/**
+ * Options for checking small files that were copied into seeded volumes. Most small files mounted without
+ * `:ro` are settings that no service writes. Until a service writes such a file, each deploy replaces it.
+ */
 
 import { FilledFileService } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { inspectSeededFile } from "../../../../runtime/volumes/fill.ts";
@@ -21,7 +24,7 @@ export interface FilledFilesOptions {
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
-/** A small file, and the volume that was filled with it. */
+/** A small file, and the volume that was seeded with it. */
 interface FilledFile {
   volume: string;
   path: string;
@@ -30,8 +33,9 @@ interface FilledFile {
 type Call = FilledFilesOptions & { signal?: AbortSignal };
 
 /**
- * Returns the record without the guards of the files that a proposal stops mounting, and that are still as they were deployed. One that
- * cannot be read stays guarded. If the rollout fails, `AppFolders.of` guards them again.
+ * Returns the directory record without the guarded mounts of small files that the proposal no longer mounts
+ * and that no service has modified. A file that cannot be read stays guarded. If the rollout fails,
+ * `AppFolders.of` guards the files again.
  */
 export async function withoutUnwrittenFiles(
   { services, folders }: Proposal,
@@ -41,7 +45,7 @@ export async function withoutUnwrittenFiles(
   const used = placedMounts([...services, ...others]).map(({ mount }) => mount.source);
   const mounts = await Promise.all(folders.mounts.map(async (guard) => {
     const { source: volume, subpath: path, noCopy } = guard.mount!;
-    // Folders and large files are mounted with `noCopy`.
+    // Only small files qualify. Directories and large files are recognized by `noCopy`.
     const isSmallFile = volume === guard.volume && path !== "" && !noCopy &&
       !folders.origins.some((each) => each.volume === volume && each.kind === "docker");
     if (!isSmallFile || used.includes(volume)) return guard;
@@ -53,7 +57,10 @@ export async function withoutUnwrittenFiles(
   return { ...folders, mounts: mounts.flat() };
 }
 
-/** Throws `precondition` if the project has another version of a file that a service has written. Returns warnings. */
+/**
+ * Throws `precondition` if a file was edited in the project after a service has written to the deployed copy.
+ * Returns a warning for each file that cannot be checked.
+ */
 export async function checkEditedFiles(
   { application, services, sources, action }: Proposal,
   call: Call,
@@ -67,7 +74,8 @@ export async function checkEditedFiles(
       const { isWritten, digests } = await inspectFile({ volume: mount.source, path: mount.subpath }, call);
       if (!isWritten || digests.some((each) => each.startsWith(digest))) return [];
     } catch (error) {
-      // The node protects the file, so a volume that cannot be read now need not hold up the other services.
+      // Only warn if the volume cannot be read now. The node itself never overwrites a modified file, so the
+      // other services need not wait.
       return `an edit of ${local.path} applies only if no service has written that file: ${reasonOf(error)}`;
     }
     throw refusal(
@@ -81,7 +89,9 @@ export async function checkEditedFiles(
   return [...new Set(warnings.flat())];
 }
 
-/** Asks the node of a file whether a service has written it. Throws if that node cannot tell. */
+/**
+ * Asks the node that stores a seeded file whether a service has modified it. Throws if that node cannot tell.
+ */
 async function inspectFile(
   file: FilledFile,
   { nodeId, network, manager, volumeRecords, signal }: Call,
@@ -94,12 +104,16 @@ async function inspectFile(
   });
 }
 
-/** See `FilledFileService.Inspect`. Throws `not-found` unless this node has mounted the volume, and `denied` for a covered folder. */
+/**
+ * Implements `FilledFileService.Inspect`. Throws `not-found` unless this node has mounted the volume, and
+ * `denied` for a managed directory.
+ */
 export async function inspectOwnFile(
   { volume, path }: FilledFile,
   manager: FilledFilesOptions["manager"],
 ): Promise<{ isWritten: boolean; digests: string[] }> {
-  // Any token can name such a file in a deployment, and test its guesses by the answer.
+  // Never compare files in a managed directory. Any token could name such a file in a deployment, and use the
+  // answer to test guesses about its content.
   if (isOfCoveredFolder(volume)) throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
   const root = (await manager.volumes()).find(({ name }) => name === volume)?.path;
   if (root === undefined) throw notFound(volume);

@@ -1,7 +1,8 @@
 /**
- * Keeps services from getting old or empty data instead of a filled volume, or of one that has come from Docker. mount_rules.ts has the
- * rules, and origin_copies.ts records unfinished copies. Only deployments, rollbacks and jobs are checked: what restarts, moves or is
- * recovered does not pass here. See docs/explanations/files.md.
+ * Prevents a service from accidentally getting old or empty data instead of a seeded volume or a volume
+ * migrated from Docker. mount_rules.ts has the rules, and origin_copies.ts records unfinished copies. Only
+ * deployments, rollbacks and jobs are checked; restarts, moves and recoveries are not. See
+ * docs/explanations/files.md.
  */
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -26,11 +27,11 @@ export interface DataGuardOptions extends FilledFilesOptions {
   store: AppStore;
 }
 
-/** A proposal that may go ahead. */
+/** A deployment, rollback or job whose mounts have passed the checks. */
 export interface Guarded {
-  /** With the sources that the user keeps. */
+  /** The services, with the previous mount sources restored wherever the user chose to keep them. */
   services: readonly Service[];
-  /** The record to store with it. */
+  /** The directory record to store with the change. */
   folders: AppFolders;
   warnings: string[];
 }
@@ -43,7 +44,10 @@ export class DataGuard {
     this.#options = options;
   }
 
-  /** Changes nothing. Throws `precondition` with the flags that choose, if a workload would get other data than the current one. */
+  /**
+   * Checks a proposed change without storing anything. Throws `precondition` if a workload would get
+   * different data than it has now. The error names the flags with which the user can choose.
+   */
   async check(given: Proposal, signal?: AbortSignal): Promise<Guarded> {
     const { application, action } = given;
     const call = { ...this.#options, signal };

@@ -1,4 +1,7 @@
-/** Refuses other sources for guarded mounts, emptied paths, and incomplete copies. Without I/O. */
+/**
+ * Rejects changes that would give a guarded mount a different source, empty a path that had files, or use an
+ * incomplete copy. Performs no I/O.
+ */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
@@ -26,10 +29,12 @@ import {
 import { refusal } from "../check_application.ts";
 import { realPathOf } from "../../../spec/home/project_home.ts";
 
-/** A deployment, rollback or job, with what the cluster knows of its application's data. */
+/**
+ * A proposed deployment, rollback or job, together with what the cluster knows about the application's data.
+ */
 export interface Proposal {
   application: string;
-  /** Those that it changes. */
+  /** The services that the proposal changes. */
   services: readonly Service[];
   sources: MountSources;
   folders: AppFolders;
@@ -38,19 +43,22 @@ export interface Proposal {
   isDryRun?: boolean;
 }
 
-/** Returns the mounts of services, each with its service. */
+/** Returns all mounts of these services, each with its service's name and its target path. */
 export function placedMounts(services: readonly Service[]): (MountKey & { mount: Mount })[] {
   return services.flatMap((each) =>
     mountsOf(each).map((mount) => ({ service: each.name, target: mount.target, mount }))
   );
 }
 
-/** Reports whether the user has chosen the given source for a mount. */
+/** Returns whether the user has chosen to switch a mount to its new source. */
 function isSwitched(place: MountKey, { choices }: MountSources): boolean {
   return entryFor(place, choices)?.keeps === false;
 }
 
-/** Returns the services with the sources that the user keeps. Throws `precondition` for a changed source without a choice. */
+/**
+ * Returns the services with their previous mount sources restored wherever the user chose to keep them.
+ * Throws `precondition` if a source has changed and the user has made no choice.
+ */
 export function withChosenSources(proposal: Proposal, present: readonly Service[]): Service[] {
   const { services, scope, action } = proposal;
   const changes = services.map((service) => guardedChanges(service, { ...proposal, present }));
@@ -82,7 +90,10 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
   });
 }
 
-/** Returns why an application whose data has left the cluster cannot be deployed; undefined for any other. */
+/**
+ * Returns an error text if the application's volumes are outdated because it was migrated back to Docker.
+ * Otherwise returns undefined.
+ */
 export function outdatedProblem(folders: AppFolders | undefined): string | undefined {
   const names = Object.keys(folders?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
@@ -91,7 +102,10 @@ export function outdatedProblem(folders: AppFolders | undefined): string | undef
     `or else delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
 }
 
-/** Throws `precondition` if a service would start on a copy that an interrupted or concurrent deployment has begun. */
+/**
+ * Throws `precondition` if a service would start on an incomplete copy of its data, which an interrupted or
+ * concurrent deployment has begun.
+ */
 export function requireCompleteCopies({ services, folders, sources, isDryRun, action }: Proposal): void {
   const refuse = (reason: string) => refusal(action, "precondition", reason);
   if (sources.copyId !== "" && sources.copyId !== folders.copyId) {
@@ -121,13 +135,19 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   }
 }
 
-/** Reports whether a deployment deletes this copy if it is incomplete, to make it again or to do without it. */
+/**
+ * Returns whether a deployment deletes this volume if its copy is incomplete, either to copy the data again
+ * or to start without it.
+ */
 export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMove }: MountSources): boolean {
   return copies.some((each) => each.volume === volume) ||
     (kind === "docker" && (abandonsMove || copies.some((each) => each.kind === "docker")));
 }
 
-/** Throws `precondition` if a service would give up a filled path for a new mount around it, which lacks that data. */
+/**
+ * Throws `precondition` if a service would replace the mount of a seeded path with a new mount of a parent
+ * directory, which lacks the data written since.
+ */
 export function requireInnerPaths(
   { services, folders, sources, action }: Proposal,
   present: readonly Service[],
@@ -154,7 +174,10 @@ export function requireInnerPaths(
   }
 }
 
-/** Throws `precondition` if a read-only path that had files would be sent without any, as from a clone of the project. */
+/**
+ * Throws `precondition` if a read-only path that had files in the last deploy is now empty, as it can be in a
+ * fresh clone of the project.
+ */
 export function requireSentFiles({ services, sources, action }: Proposal, present: readonly Service[]): void {
   const isEmptyIn = (all: readonly Service[], { service, target }: MountKey) => {
     const { mounts = [], files = [] } = all.find(({ name }) => name === service)?.template ?? {};
@@ -176,7 +199,10 @@ export function requireSentFiles({ services, sources, action }: Proposal, presen
 
 type Change = Proposal & { present: readonly Service[] };
 
-/** Returns the changes that need a choice. A real or covered path may change as in Docker, except into a copy. */
+/**
+ * Returns the changes of mount sources that the user must confirm. As in Docker, a bind mount or a path in a
+ * managed directory may change freely, unless it becomes a seeded volume.
+ */
 function guardedChanges(
   service: Service,
   { application, folders, sources: { choices }, present }: Change,
@@ -190,7 +216,10 @@ function guardedChanges(
   });
 }
 
-/** No choice lets a volume be filled in place of a real path that is in use: the copy would be torn, and lack the last writes. */
+/**
+ * Throws if a volume would be seeded from a host path that a deployed service writes to. The user cannot
+ * override this, because the copy would be inconsistent and lack the last writes.
+ */
 function requireRestingFolders(
   changes: readonly SourceChange[],
   { application, folders, sources, present, action }: Change,
@@ -211,7 +240,10 @@ function requireRestingFolders(
   );
 }
 
-/** Says how the data of a volume gets to the real path that replaces it; empty for other changes. */
+/**
+ * Returns instructions for copying a volume's data to the host path that replaces the volume. Returns "" if
+ * no change is of that kind.
+ */
 function procedureText(changes: readonly SourceChange[], { application, folders }: Proposal): string {
   const leaving = changes.filter(({ given }) => realPathOf(given, folders) !== undefined);
   if (leaving.length === 0) return "";

@@ -1,4 +1,7 @@
-/** What a deployment, rollback or job adds to the record of an application's origins. Without I/O. */
+/**
+ * Computes what a deployment, rollback or job adds to the record of where an application's data came from.
+ * Performs no I/O.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -16,12 +19,12 @@ import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "./present_data.ts";
 import { projectVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 
-/** Maximum number of a mount's aliases. The newest stay. */
+/** Maximum number of alternative sources that are remembered for a mount. The newest are kept. */
 const MAX_ALIASES = 8;
-/** Maximum length of a path, characters. */
+/** Maximum length of a path, in characters. */
 const MAX_PATH = 4_096;
 
-/** Throws `invalid` if a client's sources are malformed. */
+/** Throws `invalid` if the mount sources that a client has sent are malformed. */
 export function checkSources(
   { localMounts, copies, declared, choices }: MountSources,
   { application, action }: Pick<Proposal, "application" | "action">,
@@ -51,8 +54,9 @@ export function checkSources(
 }
 
 /**
- * Returns the record after a proposal that has passed the guard. The mounts of the `present` services keep their entries, because the
- * rollout may fail; `AppFolders.of` follows its outcome.
+ * Returns the directory record after a proposal that has passed the checks. The mounts of the `present`
+ * services keep their entries, because the rollout may fail. `AppFolders.of` later updates them according to
+ * the rollout's outcome.
  */
 export function nextRecord(proposal: Proposal, present: readonly Service[]): AppFolders {
   const { application, services, sources, folders } = proposal;
@@ -67,7 +71,10 @@ export function nextRecord(proposal: Proposal, present: readonly Service[]): App
   return { ...folders, origins, mounts, copyId: sources.copyId === "" ? folders.copyId : "" };
 }
 
-/** Completes the copies. A filled volume gets its latest path, also if it has begun empty. */
+/**
+ * Returns the volume origins after a proposal. Marks the proposal's copies as complete, and records the
+ * latest project path of each seeded volume, even one that started empty.
+ */
 function nextOrigins({ application, services, sources, folders }: Proposal): VolumeOrigin[] {
   const mounts = placedMounts(services);
   const isMounted = (volume: string) => mounts.some(({ mount }) => mount.source === volume);
@@ -85,7 +92,10 @@ function nextOrigins({ application, services, sources, folders }: Proposal): Vol
   return [...origins.values()];
 }
 
-/** Remembers `keep`, and forgets it with `switch`. */
+/**
+ * Applies the user's choice to a guarded mount. `keep` remembers the replaced source as an alias, so that the
+ * user is not asked again. `switch` clears the aliases.
+ */
 function withChoice(guard: GuardedMount, { choices }: MountSources): GuardedMount {
   const choice = entryFor({ service: guard.service, target: guard.mount!.target }, choices);
   if (choice === undefined) return guard;

@@ -34,9 +34,10 @@ export interface OriginCopiesOptions extends AppFoldersOptions {
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
 
 /**
- * Records which volumes a client is about to fill. Each import is atomic, but a client can die between two, and an original can change
- * after its copy. So a copy counts only once the last record of its deployment is stored. Until then no workload has mounted it, and it
- * can be deleted.
+ * Records which volumes a client is about to seed with data. Each import is atomic, but a client can die
+ * between two imports, and the source can change after it was copied. So a copy counts as complete only once
+ * the last record of its deployment is stored. Until then, no workload has mounted the copy, and it can be
+ * deleted.
  */
 export class OriginCopies {
   readonly #options: OriginCopiesOptions;
@@ -45,13 +46,17 @@ export class OriginCopies {
     this.#options = options;
   }
 
-  /** See `AppService.BeginCopy`. Throws `unavailable` while another client copies. */
+  /**
+   * Implements `AppService.BeginCopy`. Throws `unavailable` while another client is copying data for the
+   * application.
+   */
   async *begin(request: CopyRequest, call: Call): AsyncGenerator<{ copyId: string }> {
     const { locks, volumeRecords, newId } = this.#options;
     const { application } = request;
     const { signal } = call;
     const { action, sources } = this.#accept(request, call);
-    // The check under the application's lock is the reliable one. This one keeps a rejected client from taking the lock of the copy.
+    // This early check keeps a rejected client from taking the copy lock. The authoritative check is repeated
+    // under the application's lock.
     this.#checkAuthor(application, { ...call, action });
     const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
@@ -63,7 +68,8 @@ export class OriginCopies {
         "another deployment is copying its data; wait until it has finished",
       );
     }
-    // The stream of a client that has died is not read to its end.
+    // Release the lock when the signal aborts, because this generator is not run to its end if the client
+    // dies.
     const released = (signal.aborted ? Promise.resolve() : once(signal, "abort")).then(() => lock.release());
     await this.#update(application, { ...call, action }, async (before) => {
       this.#checkAuthor(application, { ...call, action });
@@ -84,7 +90,7 @@ export class OriginCopies {
     await released;
   }
 
-  /** See `AppService.CancelCopy`. */
+  /** Implements `AppService.CancelCopy`, which deletes the incomplete copies of a deployment. */
   async cancel(request: CopyRequest, call: Call): Promise<void> {
     const { action, sources } = this.#accept(request, call);
     await this.#update(request.application, { ...call, action }, async (before) => {
@@ -94,7 +100,10 @@ export class OriginCopies {
     });
   }
 
-  /** See `AppService.MarkOutdated`. Throws `precondition` if the application exists. */
+  /**
+   * Implements `AppService.MarkOutdated`, which marks volumes as no longer having the current data. Throws
+   * `precondition` if the application is deployed.
+   */
   async markOutdated({ application, volumes }: MarkOutdatedRequest, call: Call): Promise<void> {
     const { store, volumeRecords } = this.#options;
     const action = `discard the volumes of "${application.slice(0, 64)}"`;
@@ -136,7 +145,7 @@ export class OriginCopies {
     }
   }
 
-  /** Deletes the incomplete copies that `sources` replace. Returns the other origins. */
+  /** Deletes the incomplete copies that `sources` replaces. Returns the remaining volume origins. */
   async #discard(
     { origins }: Folders,
     { sources, action, by }: Call & { sources: MountSources; action: string },

@@ -1,7 +1,10 @@
 import * as origin from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { all, denied, type FieldRules, ownApplication, rules } from "../../../rpc/scope.ts";
 
-/** Rules for tokens with a scope. They copy only folders of their projects. */
+/**
+ * Field rules for tokens with a scope. Such tokens may copy only directories of their own projects into
+ * volumes.
+ */
 export const ORIGIN_FIELDS: FieldRules = [
   rules(origin.CopyRequestSchema, { application: ownApplication, sources: "nested" }),
   rules(origin.MountSourcesSchema, {

@@ -1,11 +1,17 @@
-/** Brings the stored guards of an application up to date with its services and volumes. Without I/O. */
+/**
+ * Updates an application's guarded mounts, which record where each mount's current data is, to match its
+ * services and volumes. Performs no I/O.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type GuardedMount, GuardedMountSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isFilledVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
 
-/** Returns the guards once these services run. Of several services with one name, the last counts. */
+/**
+ * Returns the guarded mounts that apply once these services run. If several services have the same name, the
+ * last one wins.
+ */
 export function guardsWith(
   services: readonly Service[],
   folders: Pick<AppFolders, "mounts" | "origins" | "volumes"> & { application: string },
@@ -30,7 +36,7 @@ export function guardsWith(
   return [...guards.values()];
 }
 
-/** Returns the `SERVICE:TARGET` of a guard. */
+/** Returns the name of a guarded mount, as `SERVICE:TARGET`. */
 export function nameOf({ service, mount }: GuardedMount): string {
   return mountName({ service, target: mount!.target });
 }
