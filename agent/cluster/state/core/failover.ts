@@ -281,7 +281,8 @@ export class Failover implements RescheduleView {
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
     if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
-    // A dead node still lists a replica that has failed over.
+    // Do not reschedule a replica whose newer instance was stopped by an update. The failed node's state
+    // still lists the older instance from before the failover.
     if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
       return undefined;
     }
@@ -436,8 +437,8 @@ export class Failover implements RescheduleView {
       createdAtMs: state.createdAtMs,
       restarts: state.restarts,
     } as const;
-    // Only standalone workloads need a standby entry. If no node has a replica, the application's controller
-    // starts it.
+    // Remember a mirrored standalone workload, so that it can be retried if this failover fails. A replica
+    // needs no retry, because its application's controller starts it if no node has it.
     if (state.mirrored && effect.request.replica === undefined) this.#evacuations.standBy(effect);
     this.#context.emit(effect);
     this.#context.note(lost.from, `Starting workload "${lost.id}" on another node, generation ${generation}`);

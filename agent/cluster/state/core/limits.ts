@@ -90,7 +90,7 @@ export const PROXY_MISSES = 8;
  */
 export const ROLL_CALL_BATCH = 256;
 /**
- * Maximum number of nodes for which a roll call falls back to fetching the state of each node that does not
+ * Maximum cluster size, in nodes, up to which a roll call also fetches the state of each node that does not
  * reply to packets.
  */
 export const MAX_ROLL_CALL_FETCHES = 16;

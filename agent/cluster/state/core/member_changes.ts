@@ -89,14 +89,16 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     }
     const life = lifeOf(view, member, before === undefined);
     const isMoved = table.setLife(view, life, nowMs);
-    // This node has never heard a member that is already gone when it learns of it.
+    // If a member is already gone when the local node first learns of it, the local node has never seen it
+    // alive.
     if (before === undefined) view.lastAliveMs = undefined;
     const isNewlyThere = life === "live" && (isMoved || before === undefined || kindBefore !== view.kind);
     if (isNewlyThere) change.appeared.push(view);
     if (isMoved && life !== "live") {
       change.disappeared.push(view);
       const ids = [...view.state?.workloads.keys() ?? []];
-      // Stored, because this node may restart before a workload is stopped, and then knows nothing of the instance.
+      // Persist that this node had these workloads. The local agent may restart before one of them is
+      // stopped, and would then not know about the unreachable instance.
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }
@@ -115,8 +117,8 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
 }
 
 /**
- * Returns all members except this node, by id. If several members have the same id, the first one by {@linkcode aliveFirst} is
- * used.
+ * Returns all members except the local node, by id. If several members have the same id, the one that
+ * {@linkcode aliveFirst} sorts first is used.
  */
 function byId(context: CoreContext, members: readonly ClusterMember[]): Map<string, ClusterMember> {
   const { selfId } = context;
@@ -150,7 +152,7 @@ function lifeOf(view: NodeView, member: ClusterMember, isNew: boolean): Life {
   }
 }
 
-/** Orders members with the same id: live ones first, then by name. */
+/** Sorts members with the same id: live members first, then by name. */
 function aliveFirst(a: ClusterMember, b: ClusterMember): number {
   return Number(b.status === "alive") - Number(a.status === "alive") ||
     compareTexts(a.name, b.name);

@@ -10,8 +10,9 @@ export type { MemberInstance, NetworkMember };
 type PlannedMember = Omit<NetworkMember, "role">;
 
 /**
- * Indexes the workloads of all nodes by private network. {@linkcode update} re-evaluates only the workloads marked with
- * {@linkcode touch}, and nothing else depends on networks without a member on this node.
+ * Indexes the workloads of all nodes by private network. {@linkcode update} re-evaluates only the workloads
+ * marked with {@linkcode touch}. Networks without a member on this node are only indexed, and cause no
+ * further work.
  */
 export class NetworkPlan {
   readonly #selfId: string;
@@ -20,9 +21,12 @@ export class NetworkPlan {
   readonly #switching?: SwitchingView;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
-  /** Members with an instance on this node, by network. */
+  /** The network members that have an instance on this node, by network. */
   readonly #local = new Map<string, Set<PlannedMember>>();
-  /** What {@linkcode list} has last returned for a member. */
+  /**
+   * The object that {@linkcode list} last returned for each member, so that an unchanged member keeps its
+   * identity.
+   */
   readonly #listed = new WeakMap<PlannedMember, NetworkMember>();
   readonly #touched = new Set<string>();
   #isChanged = false;
@@ -41,7 +45,10 @@ export class NetworkPlan {
     this.#touched.add(id);
   }
 
-  /** Must be called when {@linkcode Serving} has selected other replicas of an application. */
+  /**
+   * Must be called when the set of an application's replicas that receive requests has changed; see
+   * {@linkcode Serving}.
+   */
   servingChanged(application: string): void {
     this.#isChanged ||= this.#neighbors().some((member) => member.application === application);
   }
@@ -61,7 +68,10 @@ export class NetworkPlan {
     return isChanged;
   }
 
-  /** Returns the members, on all nodes, of the networks that have a member on this node. They are unordered. An unchanged member is the same object. */
+  /**
+   * Returns the members, on all nodes, of each network that has a member on this node. The result is
+   * unordered. An unchanged member is the same object as in the previous result.
+   */
   list(): NetworkMember[] {
     return Array.from(new Set(this.#neighbors()), (member) => {
       const role = this.#roleOf(member);
@@ -133,7 +143,10 @@ function statusOf(state: Instance["state"]): MemberInstance["status"] {
   return state.status === "stopping" ? "stopping" : "down";
 }
 
-/** Returns a workload's name or the names of its service, then its aliases and a host name that was chosen for it. */
+/**
+ * Returns the DNS names of a workload in its private networks: the workload's name (or, for a replica, the
+ * names of its service), then its aliases, then its host name unless that was generated.
+ */
 function namesOf(request: VmSpawnRequest): string[] {
   const { name, aliases, replica } = request;
   const hostname = hasGeneratedHostname(request) ? "" : request.hostname;
@@ -142,7 +155,11 @@ function namesOf(request: VmSpawnRequest): string[] {
   return [...names].filter((each) => each !== "" && each !== "localhost");
 }
 
-/** A replica that was a single workload has inherited the name of that, which is also the name of its service. */
+/**
+ * Returns whether a replica has a generated host name. A replica that used to be a standalone workload
+ * inherits that workload's name as both its host name and its service name, which does not count as
+ * generated.
+ */
 function hasGeneratedHostname({ hostname, replica }: VmSpawnRequest): boolean {
   return replica?.hasDefaultHostname === true && hostname !== replica.service &&
     /^[0-9a-f]{12}$/.test(hostname);

@@ -15,8 +15,9 @@ import type { NodeView } from "./state_table.ts";
 import { GOSSIP } from "./tags.ts";
 
 /**
- * Timeout of a stop request to a node that runs the Go original, in milliseconds. After the timeout, the workload counts as stopped
- * even without a new state, because such a node publishes nothing once its last workload has stopped.
+ * Timeout of a stop request to a node that runs the upstream Go implementation, in milliseconds. After the
+ * timeout, the workload counts as stopped even without a new state, because such a node publishes nothing
+ * once its last workload has stopped.
  */
 const ORIGINAL_STOP_MS = 15_000;
 
@@ -24,14 +25,15 @@ const ORIGINAL_STOP_MS = 15_000;
 const SWEEP_MS = 30_000;
 
 /**
- * Exchanges states with nodes that run the Go original, the program with which this one is compatible. They broadcast only changes,
- * so their last state is valid as long as membership considers them alive.
+ * Exchanges states with nodes that run the upstream Go implementation of Hypercore. Those nodes broadcast
+ * only when something changes, so a node's last state stays valid for as long as the node is a live gossip
+ * member.
  */
 export class OriginalStates {
   readonly #context: CoreContext;
   readonly #selfName: string;
   readonly #assembler = new FragmentAssembler();
-  /** Pending stop requests to nodes that run the Go original, by workload id. */
+  /** Pending stop requests to nodes that run the upstream Go implementation, by workload id. */
   readonly #stopping = new Map<string, { nodeId: string; sinceMs: number }>();
   #dueMs = 0;
   #sweepMs = 0;
@@ -43,7 +45,7 @@ export class OriginalStates {
     this.#selfName = selfName;
   }
 
-  /** Handles a gossip event with a fragment of the state of a node that runs the Go original. */
+  /** Handles a gossip event with a state fragment from a node that runs the upstream Go implementation. */
   receive(payload: Uint8Array): void {
     const context = this.#context;
     const { nowMs, table } = context;
@@ -51,7 +53,8 @@ export class OriginalStates {
     if (fragment instanceof Error) return void this.refused++;
     if (fragment.name === this.#selfName) return;
     const view = table.get(fragment.name);
-    // Ignores fragments from Hypercore agents, which broadcast them only for nodes that run the Go original.
+    // Ignore fragments from this implementation's agents, which broadcast them only for the benefit of
+    // upstream Go nodes.
     if (view?.kind === "hypercore" || this.#isOurs(fragment.name)) return;
     if (view === undefined) return void this.refused++;
     const state = this.#assembler.take(fragment, nowMs);
@@ -64,8 +67,8 @@ export class OriginalStates {
   }
 
   /**
-   * Records a stop request to a node that runs the Go original. If the node publishes no state within {@linkcode ORIGINAL_STOP_MS},
-   * the workload counts as stopped.
+   * Records a stop request to a node that runs the upstream Go implementation. If the node publishes no state
+   * before the timeout, the workload counts as stopped.
    */
   stopAsked(id: string): void {
     const { nowMs, instances, table } = this.#context;
@@ -94,8 +97,8 @@ export class OriginalStates {
   }
 
   /**
-   * Removes expired fragments and stopped workloads. If the cluster has live nodes that run the Go original, broadcasts this node's
-   * state in their format.
+   * Removes expired fragments and stopped workloads. If the cluster has live nodes that run the upstream Go
+   * implementation, also broadcasts this node's state in the upstream format.
    */
   tick(): void {
     const { nowMs, own, random } = this.#context;
@@ -147,13 +150,19 @@ export const FRAGMENT_WORKLOADS = 10;
  * up half a fragment.
  */
 export const MAX_PROVEN_WORKLOADS = 64;
-/** Maximum size of a fragment's payload, bytes. */
+/** Maximum size of a fragment's payload, in bytes. */
 export const FRAGMENT_BYTES = MAX_EVENT_BYTES - EVENT_OVERHEAD_BYTES - GOSSIP.stateBroadcast.length;
 /** Reassembly timeout of a broadcast, in milliseconds. After the timeout its fragments are dropped. */
 export const REASSEMBLY_MS = 30_000;
-/** Maximum number of broadcasts per node that are reassembled at the same time; beyond it the oldest is dropped. */
+/**
+ * Maximum number of broadcasts per node that are reassembled at the same time. If there are more, the oldest
+ * is dropped.
+ */
 export const MAX_BROADCASTS_PER_NODE = 2;
-/** Maximum number of nodes whose broadcasts are reassembled at the same time. Further ones are refused. */
+/**
+ * Maximum number of nodes whose broadcasts are reassembled at the same time. Fragments from further nodes are
+ * rejected.
+ */
 export const MAX_BROADCASTING_NODES = 1_024;
 /** Maximum number of fragments per broadcast. */
 export const MAX_FRAGMENTS = MAX_STATE_WORKLOADS;
@@ -162,9 +171,12 @@ const KINDS = ["complete", "begin", "part", "finish"] as const;
 type FragmentKind = typeof KINDS[number];
 const IP = /^([0-9A-Za-z-]{1,64})_(complete|begin|part|finish)$/;
 
-/** Content of a state broadcast, the format in which nodes that run the Go original publish their workloads. */
+/**
+ * Content of a state broadcast, the format in which nodes that run the upstream Go implementation publish
+ * their workloads.
+ */
 export interface Broadcast {
-  /** Serf member name, which the Go original uses as node id. */
+  /** Serf member name, which the upstream Go implementation uses as the node id. */
   name: string;
   uuid: string;
   workloads: readonly WorkloadState[];
@@ -172,8 +184,9 @@ export interface Broadcast {
 }
 
 /**
- * Encodes a node's state in the format of the Go original: as fragments that each fit into one event and contain at most ten
- * workloads. As in the Go original, `node.ip` contains the broadcast's UUID and the position of the fragment, such as `begin`.
+ * Encodes a node's state in the format of the upstream Go implementation: as fragments that each fit into one
+ * event and contain at most ten workloads. As in upstream, `node.ip` contains the broadcast's UUID and the
+ * position of the fragment, such as `begin`.
  *
  * A workload that exceeds the size limit is sent without its proof. If it is still too large, it is omitted.
  */
@@ -218,8 +231,8 @@ export function encodeFragments({ name, uuid, workloads, beacon }: Broadcast): U
 }
 
 /**
- * Returns a workload with only the fields that the Go original knows. `env` can be included, because published workloads contain no
- * values of environment variables.
+ * Returns a workload with only the fields that the upstream Go implementation knows. It is safe to include
+ * `env`, because published workloads contain no values of environment variables.
  */
 function original({ id, sourceRequest, proof }: WorkloadState): WorkloadState {
   const source = sourceRequest && create(VmSpawnRequestSchema, {

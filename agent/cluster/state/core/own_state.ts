@@ -37,26 +37,38 @@ import { conditionsOf } from "./liveness/conditions.ts";
 export interface OwnStateOptions {
   node: { id: string; name: string; ip: string };
   agentVersion: string;
-  /** Start time of the agent, in milliseconds since the epoch. Must be higher than the incarnations of all earlier runs. */
+  /**
+   * Start time of the agent, in milliseconds since the Unix epoch. Must be higher than the incarnations of
+   * all earlier runs.
+   */
   incarnation: bigint;
   /** Signs the states; without a signer they are unsigned. */
   signer?: StateSigner;
-  /** Returns how often and how much may be published of beacon data, observations and proofs; by default as by a lone node. */
+  /**
+   * Returns the rate limits for publishing changes of beacon data, observations and proofs. Defaults to the
+   * limits for a single-node cluster.
+   */
   quietPace?: () => QuietPace;
 }
 
-/** Number of messages by which the gossip queue must be shorter than the published one to count as drained. */
+/**
+ * The gossip queue counts as drained once it is shorter than the published queue depth by at least this many
+ * messages.
+ */
 const DRAINED_MESSAGES = 16;
 
-/** Limits for the state versions that change only beacon data, observations or proofs. */
+/** Rate limits for state versions that change only beacon data, observations or proofs. */
 export interface QuietPace {
-  /** Minimum interval, milliseconds. */
+  /** Minimum interval between two such versions, in milliseconds. */
   intervalMs: number;
-  /** Maximum number of new proofs. */
+  /** Maximum number of new proofs per state version. */
   proofs: number;
 }
 
-/** Returns the pace of a node in a cluster of this size. The interval depends on the id, so that nodes do not publish together. */
+/**
+ * Returns the rate limits for publishing beacon data, observations and proofs in a cluster with `nodes`
+ * nodes. The interval also depends on the node id, so that nodes do not all publish at the same time.
+ */
 export function quietPaceOf(nodeId: string, nodes: number): QuietPace {
   const perNodeMs = QUIET_CHANGE_PER_NODE_MS * (0.5 + (hashText(nodeId)[0] >>> 0) / 2 ** 32);
   return {
@@ -77,7 +89,10 @@ interface Own extends PublishedWorkload {
   given: WorkloadState;
   /** Digest of the published workload without its proof and `changedAtMs`, to detect changes. */
   content: string;
-  /** A later local state that differs only in its proof, whose publication is deferred. */
+  /**
+   * A newer local state of the workload that differs only in its proof. Its publication is deferred by the
+   * rate limit.
+   */
   deferred?: WorkloadState;
 }
 
@@ -89,7 +104,7 @@ interface Change {
   sameHeader: boolean;
 }
 
-/** Size of the fixed fields of an update (versions, signature and hash), bytes. */
+/** Size of the fixed fields of an update (versions, signature and hash), in bytes. */
 const UPDATE_OVERHEAD_BYTES = 180;
 const TOMBSTONE_BYTES = 32;
 
@@ -110,7 +125,7 @@ export class OwnState {
   #history: Change[] = [];
   #quietSinceMs = -Infinity;
   #isQuietPending = false;
-  /** Queue depth in the latest beacon, which may be unpublished. */
+  /** Depth of the gossip queue in the latest beacon, which may not be published yet. */
   #queueDepth = 0;
   /**
    * Cache of the responses to nodes that fetch this state, because hundreds of nodes may request the same response after a change.
@@ -154,8 +169,10 @@ export class OwnState {
   }
 
   /**
-   * Policies refuse a node by its published queue depth, so a drained queue does not wait for the pace of a large cluster. A growing
-   * one does, because publishing it would lengthen the queues of all nodes.
+   * The current minimum interval between publications of beacon data, in milliseconds. A drained gossip queue
+   * is published at the base interval even in a large cluster, because placement policies reject nodes by
+   * their published queue depth. A growing queue waits for the full interval, because publishing it would
+   * lengthen the queues of all nodes.
    */
   get #quietIntervalMs(): number {
     const hasDrained = (this.#header.beacon?.queueDepth ?? 0) - this.#queueDepth >= DRAINED_MESSAGES;
@@ -375,9 +392,13 @@ export class OwnState {
     return update;
   }
 
-  /** Returns the workloads whose new proofs are published now: those whose published ones are the oldest. */
+  /**
+   * Selects the workloads whose new proofs are published now, starting with the workloads whose published
+   * proofs are oldest.
+   */
   #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
-    // Not that of the published form, which lacks the proof if the workload is too large.
+    // Read the proof from the local state, because the published form omits the proof if the workload is too
+    // large.
     const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.given.proof;
     const atMs = (each: WorkloadState) => Number(published(each)?.proofTimestamp ?? 0n);
     const outdated = workloads.filter((each) => !sameProof(published(each), each.proof));
@@ -388,7 +409,8 @@ export class OwnState {
   #changed(given: WorkloadState, options: { isLoud: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
     if (old?.given === given) return undefined;
-    // Otherwise, each change of any workload would encode and hash all workloads with a new proof again.
+    // Skip a workload whose new proof is already deferred. Otherwise, every change of any workload would
+    // re-encode and rehash all such workloads.
     if (old?.deferred === given && !options.isLoud) {
       this.#isQuietPending = true;
       return undefined;
@@ -418,8 +440,9 @@ export class OwnState {
   }
 
   /**
-   * Reports whether a change of the header must be published now. If only beacon data and observations have changed, the change is
-   * deferred until one interval after their last publication. `isLoud` means that this time has passed.
+   * Returns whether a change of the header must be published now. If only beacon data and observations have
+   * changed, the change is deferred until one interval after they were last published. `isLoud` means that
+   * this interval has passed.
    */
   #changedHeader(local: LocalState, isLoud: boolean): boolean {
     const next = this.#newHeader(local);

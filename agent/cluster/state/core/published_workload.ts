@@ -17,7 +17,7 @@ import { workloadDigest } from "./state_digest.ts";
 export interface PublishedWorkload {
   state: WorkloadState;
   digest: string;
-  /** Size of the encoded state, bytes. */
+  /** Size of the encoded state, in bytes. */
   bytes: number;
 }
 
@@ -114,8 +114,9 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // One volume and one pinned folder are enough to keep the workload on the node with its data. A covered folder or any
-    // path of the node tells that tokens may not enter it.
+    // Keep at most two mounts. One volume and one pinned directory are enough to keep the workload on the
+    // node with its data. Prefer a managed directory and include a host path, because either one tells other
+    // nodes that API tokens may not enter the workload.
     mounts: [
       volumes.find(({ source }) => isOfCoveredFolder(source)) ?? volumes.at(0),
       mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),

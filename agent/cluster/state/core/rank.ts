@@ -8,14 +8,18 @@ import {
 import { type InstanceIndex, isRunning, type OtherInstance } from "./instances.ts";
 import { QUORUM_REGAINED_MS } from "./limits.ts";
 
-/** Interval at which this node checks whether other nodes still have instances of its workloads, milliseconds. */
+/** How often this node checks whether other nodes still have instances of its workloads, in milliseconds. */
 const SETTLE_RETRY_MS = 5_000;
-/** Maximum time after a start of all agents for which the ranks of that start wait for the last members, milliseconds. */
+/**
+ * After all agents have started at once, the maximum time that this node waits for missing members before it
+ * resets its startup ranks, in milliseconds.
+ */
 const LATE_MEMBER_MS = 300_000;
 
 /**
- * Member counts that determine whether a node has a majority: reachable members (`alive`) and all members (`known`). Both include
- * this node, and exclude nodes that run the Go original and nodes that have left.
+ * Member counts that determine whether a node has a majority: reachable members (`alive`) and all members
+ * (`known`). Both include the local node. Both exclude nodes that have left and nodes that run the upstream
+ * Go implementation.
  */
 export interface Headcount {
   alive: number;
@@ -27,7 +31,10 @@ export function isMajority({ alive, known }: Headcount): boolean {
   return alive * 2 > known;
 }
 
-/** Returns why a node has no majority. After its start, it has none until it has found another member, whatever the count. */
+/**
+ * Returns a message that explains why this node has no majority. After startup, a node has no majority until
+ * it has found another member, regardless of `count`.
+ */
 export function minorityReason(count: Headcount): string {
   return isMajority(count)
     ? "this node has not found the other members since its start"
@@ -41,18 +48,19 @@ interface Mark {
 
 /**
  * Determines the rank that this node publishes for itself and its instances. If a workload has several
- * instances, the one with the highest rank survives.
+ * instances, the instance with the highest rank survives.
  *
- * After a loss of the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a majority for
- * {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads. If all agents start at once, it also
- * waits for the members that nobody has heard yet, because they may run the replacements of its instances.
+ * After losing the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a
+ * majority for {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads. If all
+ * agents start at once, the node also waits for the members that nobody has heard from yet, because those
+ * members may be running replacements of the local instances.
  */
 export class OwnRank {
   readonly #startedMs: number;
   readonly #selfId: string;
   readonly #isOnlyMember: () => boolean;
   readonly #awaitsMembers: () => boolean;
-  /** Time until which this node may wait for members after its start. */
+  /** Time until which this node, after startup, may wait for members that have not been heard from. */
   #lateUntilMs: number;
   readonly #instances: Pick<InstanceIndex, "other" | "live">;
   /** Ranks of individual instances on this node, by workload id. They override the rank of the node. */
@@ -75,16 +83,16 @@ export class OwnRank {
   #hasStated = false;
 
   /**
-   * `startedMs` is the start of the agent, milliseconds since the epoch. `isJoining` means that other members may have rescheduled
-   * this node's workloads while its agent was down.
+   * `startedMs` is the start time of the agent, in milliseconds since the Unix epoch. `isJoining` means that
+   * other members may have rescheduled this node's workloads while the agent was down.
    */
   constructor(options: {
     selfId: string;
     startedMs: number;
-    /** Current monotonic time, milliseconds. */
+    /** Current monotonic time, in milliseconds. */
     nowMs: number;
     isJoining: boolean;
-    /** Reports whether a member may have instances of which no live node knows. */
+    /** Returns whether a member may be running instances that no live node knows about. */
     awaitsMembers: () => boolean;
     /** Reports whether all other members were revoked. */
     isOnlyMember?: () => boolean;
@@ -210,7 +218,7 @@ export class OwnRank {
       : Rank.UNSPECIFIED;
   }
 
-  /** Reports whether another live node has an instance of a workload as well. */
+  /** Returns whether another live node also has an instance of a workload. */
   #hasRival(id: string): boolean {
     return this.#instances.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
   }
@@ -230,7 +238,10 @@ export class OwnRank {
   }
 }
 
-/** Returns the rank in a node's state; unspecified if the state is unknown or of the Go original. */
+/**
+ * Returns the rank in a node's state. The rank is unspecified if the state is unknown, or if the node runs
+ * the upstream Go implementation.
+ */
 export function rankOf(header: NodeStateResponse | undefined): Rank {
   return header?.rank ?? Rank.UNSPECIFIED;
 }

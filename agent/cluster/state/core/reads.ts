@@ -25,7 +25,7 @@ export interface NodeSummary {
   readonly workloads: number;
   /** Whether the signature of the node's state was verified; always true for this node. */
   isVerified: boolean;
-  /** For `conditionsOf`. */
+  /** Whether the node's latest heartbeat reported a link that drops large packets. Read by `conditionsOf`. */
   hasBadLink?: boolean;
 }
 
@@ -37,19 +37,30 @@ export interface ListedInstance {
   /** False if the node failed, left or is stale. */
   isLive: boolean;
   workload: WorkloadState;
-  /** Set only if its node is live. */
+  /**
+   * Why the workload should not be shown as running although its node says so. Set only if the node is live.
+   */
   impairment?: Impairment;
 }
 
-/** What is known of a node's presence. */
+/** What the local node knows about whether a node is up. */
 export interface Presence {
-  /** Undefined if the node is not in the member list. */
+  /** The node's reachability. Undefined if the node is not in the member list. */
   life: Life | undefined;
-  /** Identifies the run of its agent; undefined if this agent has never had its state. */
+  /**
+   * Identifies the current run of the node's agent. Undefined if the local agent has never received the
+   * node's state.
+   */
   incarnation: bigint | undefined;
-  /** For an unreachable node whose state is known: when this agent last heard it, if ever; milliseconds since the epoch. */
+  /**
+   * When the local agent last heard from the node, in milliseconds since the Unix epoch. Set only for an
+   * unreachable node whose state is known.
+   */
   lastAliveMs: number | undefined;
-  /** Whether its known state may be outdated, as after its return, until it has confirmed or replaced that state. */
+  /**
+   * Whether the local copy of the node's state may be outdated, for example after the node has reconnected.
+   * True until the node confirms or replaces that state.
+   */
   isUnconfirmed: boolean;
 }
 
@@ -73,7 +84,7 @@ export class Reads {
     this.#self = { id: self.id, name: self.name };
   }
 
-  /** Returns all nodes, this one first. */
+  /** Returns all nodes, with the local node first. */
   nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
     const { instances, table, own } = this.#context;
     const self: NodeSummary = {
@@ -110,7 +121,10 @@ export class Reads {
     return [self, ...others];
   }
 
-  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  /**
+   * Returns the name of a node, even if it is known only from stored records. Returns undefined if the node
+   * is unknown.
+   */
   nodeName(nodeId: string): string | undefined {
     const { absent, table } = this.#context;
     return nodeId === this.#self.id
@@ -133,7 +147,7 @@ export class Reads {
     };
   }
 
-  /** Returns the conditions that a node has last reported, which may be this one. */
+  /** Returns the health conditions (faults) that a node last reported. Also works for the local node. */
   conditions(nodeId: string): readonly Condition[] {
     return this.#context.conditions(nodeId);
   }
@@ -154,7 +168,7 @@ export class Reads {
     return { incarnation, version, root: stateRoot(headerDigest(header), workloads) };
   }
 
-  /** Returns the first of each workload's {@linkcode instances}, oldest workload first. */
+  /** Returns the best instance of each workload (see {@linkcode instances}), oldest workload first. */
   list(): ListedInstance[] {
     const listed: ListedInstance[] = [];
     for (const id of this.#context.instances.ids()) listed.push(...this.instances(id).slice(0, 1));
@@ -162,8 +176,8 @@ export class Reads {
   }
 
   /**
-   * Returns all instances of a workload, sorted by these criteria: instances on live nodes first, then instances that are not being stopped,
-   * then those that are not left from a failed move, then the highest rank.
+   * Returns all instances of a workload, best first. The criteria are, in this order: on a live node, not
+   * being stopped, not left over from a failed move, and highest rank.
    */
   instances(id: string): ListedInstance[] {
     const { instances } = this.#context;
@@ -171,8 +185,9 @@ export class Reads {
       this.#listed(instance.nodeId, instance.state)
     );
     if (listed.length < 2) return listed;
-    // After a failed move, the target's instance counts as starting until it learns that the source has restarted the workload. It ranks
-    // higher if the source was down.
+    // Detect instances left over from a failed move. The target node lists its instance as starting until it
+    // learns that the source node has restarted the workload. If the source was down, that leftover instance
+    // has the higher rank.
     const isAbandoned = ({ workload: { status, generation } }: ListedInstance) =>
       status === "starting" &&
       listed.some(({ isLive, workload }) =>
@@ -225,7 +240,10 @@ export class Reads {
     return live.length > 0 ? live : ids;
   }
 
-  /** Reports whether a node's known state is from before its absence, or a newer one is held up by a bad link. */
+  /**
+   * Returns whether the local copy of a node's state predates the node's last outage, or whether a bad link
+   * is blocking a newer state.
+   */
   #isOutdated({ id, kind, isCurrent, state, formerHash }: NodeView): boolean {
     if (kind !== "hypercore" || isCurrent) return false;
     return state?.hash === formerHash ||

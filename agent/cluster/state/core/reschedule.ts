@@ -19,7 +19,7 @@ import {
 import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 
-/** A workload that has no live instance because its node failed, or that its node has given up. */
+/** A workload that must be rescheduled, because its node has failed or has evicted it. */
 export interface LostWorkload {
   id: string;
   /** Id of the failed node that ran the workload. */
@@ -28,7 +28,10 @@ export interface LostWorkload {
   deadMs: number;
   /** Highest generation of all known instances. */
   generation: bigint;
-  /** Grace period for the failed node to return before the workload is rescheduled, in milliseconds. Default: 0. */
+  /**
+   * Grace period for the failed node to come back before the workload is rescheduled, in milliseconds.
+   * Default: 0.
+   */
   waitMs?: number;
 }
 
@@ -38,9 +41,15 @@ export interface RescheduleView {
   lost(id: string): LostWorkload | undefined;
   /** Reports whether this node has the complete spawn request of a workload. */
   canStart(id: string): boolean;
-  /** Returns the number of a lost workload's direct and indirect dependencies. Each of those has fewer. */
+  /**
+   * Returns the number of a lost workload's direct and indirect dependencies. A dependency always has a lower
+   * count than its dependents, so sorting by it gives a valid start order.
+   */
   dependencyCount(id: string): number;
-  /** Returns the dependency that a lost workload must wait for; undefined if there is none. A workload that is not lost needs `replica`. */
+  /**
+   * Returns the dependency that a workload must wait for; undefined if there is none. `replica` must be
+   * passed if the workload is not lost.
+   */
   dependencyWait(id: string, replica?: Replica): DependencyWait | undefined;
   /** Returns the ranking of the members that reschedule a lost workload. */
   ranking(id: string): Rendezvous;
@@ -56,11 +65,11 @@ export type RescheduleAction =
   /** This node is responsible, but does not have the complete spawn request. */
   | { kind: "cannot"; lost: LostWorkload };
 
-/** How an attempt to reschedule a workload has ended. */
+/** The outcome of an attempt to reschedule a workload. */
 export interface RescheduleResult {
   generation: bigint;
   ok: boolean;
-  /** Whether it has not begun, because another attempt is under way. */
+  /** Whether the attempt was skipped because another attempt is already in progress. */
   isContended?: boolean;
 }
 
@@ -82,14 +91,17 @@ interface Case {
   waitingMs?: number;
   /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
   position: number;
-  /** See {@linkcode RescheduleView.dependencyCount}. */
+  /**
+   * Number of the workload's direct and indirect dependencies; see {@linkcode
+   * RescheduleView.dependencyCount}.
+   */
   dependencies: number;
   /** Earliest time of the next attempt. */
   notBeforeMs: number;
   failures: number;
   /** Attempt in progress: its start time, and the generation of the new instance. */
   under?: { sinceMs: number; generation: bigint };
-  /** Whether the latest known attempt is this node's. */
+  /** Whether the local node made the latest known attempt. */
   isOwn: boolean;
   isReported: boolean;
 }
@@ -104,16 +116,20 @@ export interface ReschedulerOptions {
 }
 
 /**
- * Decides which lost workloads this node reschedules, and when. All nodes rank the candidates for a workload
- * identically. The k-th candidate, counted from 0, starts the workload if there is no live instance after k
- * takeover delays. These begin anew whenever other nodes make progress, because a slow node has not failed.
+ * Decides which lost workloads this node reschedules, and when. All nodes rank the candidate nodes for a
+ * workload identically. The k-th candidate, counted from 0, starts the workload if there is no live instance
+ * after k takeover delays. The delays restart whenever other nodes make progress, because a slow node has not
+ * failed.
  */
 export class Rescheduler {
   readonly #options: ReschedulerOptions;
   readonly #cases = new Map<string, Case>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   #underWay = 0;
-  /** When another node was last seen to work on a workload for which this one stands by. */
+  /**
+   * When another node last made progress on rescheduling a workload for which the local node is a fallback
+   * candidate.
+   */
   #progressMs = -Infinity;
 
   constructor(options: ReschedulerOptions) {
@@ -151,7 +167,7 @@ export class Rescheduler {
     each.settledMs = Math.max(lost.deadMs, each.lostMs) + DEATH_SETTLE_MS + (lost.waitMs ?? 0);
   }
 
-  /** Shortens the backoff of failed reschedulings, because resources may have become available. */
+  /** Shortens the backoff after failed rescheduling attempts, because resources may have become available. */
   nudge(nowMs: number): void {
     this.#deadline.changed();
     for (const each of this.#cases.values()) {
@@ -189,7 +205,8 @@ export class Rescheduler {
         postpone(each, nowMs);
         continue;
       }
-      // A workload that waits is not under way, so it holds up neither its dependencies nor other applications.
+      // A workload that waits for a dependency does not count as in progress, so it blocks neither its
+      // dependencies nor other applications.
       const wait = view.dependencyWait(id);
       if (wait !== undefined && nowMs - (each.waitingMs ?? nowMs) < wait.limitMs) {
         if (each.waitingMs === undefined && each.position === 0) actions.push({ kind: "wait", lost, wait });
@@ -223,7 +240,8 @@ export class Rescheduler {
     this.#underWay--;
     const { nowMs } = result;
     if (result.ok) {
-      // The new instance's state is in flight; if it does not arrive, the workload is rescheduled again.
+      // Give the new instance's state time to arrive. If it does not arrive, the workload is rescheduled
+      // again.
       each.failures = 0;
       each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
     } else if (result.isContended) {
@@ -274,7 +292,7 @@ export class Rescheduler {
     const ranking = view.ranking(id);
     const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
     if (position >= MAX_RESCHEDULERS) return -1;
-    // A live node takes no turn for a workload that it has given up.
+    // Skip the node that evicted the workload, which is still live but does not take a turn.
     return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
   }
 
@@ -296,19 +314,26 @@ export class Rescheduler {
   }
 }
 
-/** Checks a workload again soon. The candidates' turns begin only once it may start. */
+/**
+ * Schedules another check of a workload that may not start yet. The candidate nodes' turns begin only once
+ * the workload may start.
+ */
 function postpone(each: Case, nowMs: number): void {
   each.allowedMs = undefined;
   each.isRefused = true;
   each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
 }
 
-/** Orders a node's own share first, and dependencies before their dependents. Workloads that keep failing hold up no others. */
+/**
+ * Sorts lost workloads by urgency. Workloads with fewer failed attempts come first, so that a failing
+ * workload blocks no others. Next come the workloads for which this node ranks highest, and then dependencies
+ * before their dependents.
+ */
 function byUrgency([, a]: [string, Case], [, b]: [string, Case]): number {
   return a.failures - b.failures || a.position - b.position || a.dependencies - b.dependencies;
 }
 
-/** Time for which a workload is tried while its node still has it, milliseconds. */
+/** How long an evacuation is retried while the old node still has the workload, in milliseconds. */
 export const EVACUATION_MS = 60_000;
 
 type Reschedule = ClusterEffect & { kind: "reschedule" };
@@ -316,18 +341,19 @@ type Reschedule = ClusterEffect & { kind: "reschedule" };
 interface Evacuation {
   effect: Reschedule;
   askedMs: number;
-  /** Time of the next attempt; infinity during one. */
+  /** Time of the next attempt. Infinity while an attempt is in progress. */
   dueMs: number;
   failures: number;
-  /** Whether it is emitted only once the old node has given up its instance. */
+  /** Whether the effect is held back until the old node has removed its instance. */
   isStandingBy: boolean;
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */
   waitingMs?: number;
 }
 
 /**
- * Reschedules workloads of a node that has not failed, but whose mirrors must take over. Their requests are kept here, because that node
- * removes its instances as soon as it has lost their volumes.
+ * Reschedules the workloads of a node that has not failed, but whose mirrors must take over its volumes. The
+ * spawn requests are kept in memory here, because the node removes its instances as soon as it has lost their
+ * volumes.
  */
 export class Evacuations {
   readonly #context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">;
@@ -351,7 +377,10 @@ export class Evacuations {
     return found;
   }
 
-  /** Lets {@linkcode tick} emit an effect until it has succeeded or is obsolete. */
+  /**
+   * Queues a `reschedule` effect, which {@linkcode tick} emits repeatedly until it succeeds or becomes
+   * obsolete.
+   */
   add(effect: Reschedule): void {
     const { nowMs } = this.#context;
     this.#pending.set(effect.id, {
@@ -365,8 +394,10 @@ export class Evacuations {
   }
 
   /**
-   * Keeps the effect of an ordinary failover that has just been emitted. It can take the volumes and then fail, as it does while
-   * `min_copies` needs the failed node. That node removes its instance when it returns, so the workload no longer counts as lost.
+   * Remembers the effect of an ordinary failover that has just been emitted, so that it can be retried. A
+   * failover can take over the volumes and then fail, for example while `min_copies` cannot be met without
+   * the failed node. When that node comes back, it removes its instance, and the workload would no longer
+   * count as lost.
    */
   standBy(effect: Reschedule): void {
     if (this.#pending.get(effect.id)?.isStandingBy === false) return;
@@ -401,7 +432,7 @@ export class Evacuations {
     const { nowMs } = this.#context;
     const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);
     if (wait === undefined || nowMs - (each.waitingMs ??= nowMs) >= wait.limitMs) return false;
-    // The wait must not use up EVACUATION_MS.
+    // Restart the timeout, so that time spent waiting for a dependency does not count toward EVACUATION_MS.
     each.askedMs = nowMs;
     return true;
   }

@@ -385,8 +385,9 @@ export class FailureDetector {
 }
 
 /**
- * Returns whether a node's heartbeats are monitored. A refused member is not monitored, because its silence
- * says nothing about its workloads. It counts as live for as long as it takes part in gossip.
+ * Returns whether a node's heartbeats are monitored. A member with an incompatible protocol version is not
+ * monitored, because its silence says nothing about its workloads. It counts as live for as long as it takes
+ * part in gossip.
  */
 function isWatchable({ kind, life, member }: NodeView): boolean {
   return kind === "hypercore" && life === "live" && !isRefused(member);

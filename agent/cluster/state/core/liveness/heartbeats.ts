@@ -13,9 +13,15 @@ import { type NodeView, versionOf } from "../state_table.ts";
 import type { StateTracker } from "../state_tracker.ts";
 import { bucketOf, BUCKETS } from "./version_summary.ts";
 
-/** Room for the nodes in one reply to a comparison, and the most that one of them needs beside its id; bytes. */
+/**
+ * Space for node entries in one reply to a version comparison, and the maximum size of one entry without its
+ * node id. Both are in bytes.
+ */
 const REPLY_BYTES = 1_100, ENTRY_BYTES = 36;
-/** Step by which the additional receiver of heartbeats advances on the ring. A prime above `MAX_STATES`, so that each node gets its turn. */
+/**
+ * Number of ring positions by which the rotating extra receiver of heartbeats advances each time. A prime
+ * above `MAX_STATES`, so that every node gets a turn.
+ */
 const STRIDE = 104_729;
 
 export interface HeartbeatsOptions {
@@ -26,18 +32,19 @@ export interface HeartbeatsOptions {
 }
 
 /**
- * Sends and answers direct messages. A periodic heartbeat goes to this node's watchers and to one other node, each in turn. It
- * summarizes the states of all nodes, so that its receivers find the changes that gossip has not brought them (anti-entropy).
+ * Sends heartbeats and handles direct messages between nodes. A periodic heartbeat goes to this node's
+ * watchers and to one extra node, which rotates. The heartbeat includes a digest of all nodes' states, so
+ * that receivers can detect changes that gossip failed to deliver (anti-entropy).
  */
 export class Heartbeats {
   readonly #context: CoreContext;
   readonly #options: HeartbeatsOptions;
   #dueMs = 0;
-  /** Position on the ring of the last additional receiver. */
+  /** Ring position of the node that was the extra receiver of the last heartbeat. */
   #turn: number;
-  /** Time of the last round of a roll call, and the position on the ring at which the next one continues. */
+  /** Time of the last roll call round, and the ring position at which the next round continues. */
   #roll = { atMs: -Infinity, next: 0 };
-  /** Number of periodic heartbeats. */
+  /** Number of periodic heartbeats sent. */
   sent = 0;
 
   constructor(context: CoreContext, options: HeartbeatsOptions) {
@@ -47,7 +54,7 @@ export class Heartbeats {
     context.callRoll = (sinceMs) => this.#callRoll(sinceMs);
   }
 
-  /** Sends the periodic heartbeat if it is due, and asks the stale nodes for theirs. */
+  /** Sends the periodic heartbeat if it is due, and asks the stale nodes for a heartbeat. */
   tick(): void {
     const { nowMs, random, ring, own, table } = this.#context;
     if (nowMs < this.nextMs()) return;
@@ -76,7 +83,8 @@ export class Heartbeats {
     const { table, own } = this.#context;
     const { tracker, detector } = this.#options;
     const { heartbeat, summary } = message;
-    // Until gossip reports a new member, its messages are neither wrong nor useful.
+    // Ignore messages from a new member until gossip has reported that member. Such messages are not an
+    // error.
     if (heartbeat === undefined || table.get(heartbeat.nodeId)?.kind !== "hypercore") return;
     tracker.heartbeat(heartbeat, "direct");
     const sender = [heartbeat.nodeId];
@@ -97,7 +105,10 @@ export class Heartbeats {
     }
   }
 
-  /** Tells a node what this one knows of the nodes in the buckets that differ from `theirs`. */
+  /**
+   * Sends another node the state versions and reachability of the nodes in all buckets whose digests differ.
+   * `theirs` contains the other node's bucket digests.
+   */
   #listDifferences(to: readonly string[], theirs: readonly number[]): void {
     const { table, own, random } = this.#context;
     const ours = table.summary.buckets(own.heartbeat());
@@ -117,7 +128,10 @@ export class Heartbeats {
     }
   }
 
-  /** Asks the next live nodes that were not heard from after `sinceMs`. Must be repeated until enough have replied. */
+  /**
+   * Runs one round of a roll call: asks the next batch of live nodes that were not heard from after `sinceMs`
+   * for a heartbeat. Must be called repeatedly until enough nodes have replied.
+   */
   #callRoll(sinceMs: number): void {
     const { nowMs, size, ring: { others } } = this.#context;
     if (nowMs - this.#roll.atMs < QUORUM_LOOK_MS) return;
@@ -139,7 +153,8 @@ export class Heartbeats {
     content: Omit<MessageInitShape<typeof DirectMessageSchema>, "$typeName">,
   ): void {
     const { own } = this.#context;
-    // Others would fetch a state that lacks this node's workloads.
+    // Send nothing before the first state is published. Other nodes would fetch a state that lacks this
+    // node's workloads.
     if (nodeIds.length === 0 || own.at.version === 0n) return;
     const message = create(DirectMessageSchema, { heartbeat: own.heartbeat(), ...content });
     this.#context.emit({ kind: "direct", nodeIds, payload: toBinary(DirectMessageSchema, message) });

@@ -2,23 +2,32 @@ import type { WorkloadState } from "../../../../../proto/gen/cluster/services/ap
 import { requestedVolumes } from "../../../../spec/mounts.ts";
 import type { Condition } from "./conditions.ts";
 
-/** Why a workload that a live node has published as running must not be reported so. Only reports use it, and no failover. */
+/**
+ * Why a workload that a live node publishes as running should not be shown as running. Affects only what
+ * users see, and never triggers a failover.
+ */
 export interface Impairment {
-  /** What lists show: `stalled` if its node or volume keeps it from working, `unreachable` if its state is outdated. */
+  /**
+   * The status to show: `stalled` if the workload's node or volume keeps it from working, `unreachable` if
+   * the node's known state is outdated.
+   */
   status: "stalled" | "unreachable";
-  /** A clause about the workload. */
+  /** Explanation for users, such as `its node "n1" cannot write to its disk`. */
   reason: string;
 }
 
-/** What is known of a live node. */
+/** The facts about a live node that can impair its workloads. */
 export interface NodeFacts {
   name: string;
   conditions: readonly Condition[];
-  /** Whether its known state may be long out of date. */
+  /** Whether the local copy of the node's state may be far out of date. */
   isOutdated: boolean;
 }
 
-/** Returns the impairment of a workload on a live node; undefined if its published status is the whole truth. */
+/**
+ * Returns the impairment of a workload on a live node; undefined if the workload's published status is
+ * accurate.
+ */
 export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairment | undefined {
   const { status, stall, givenUp, mirrored, sourceRequest: request } = workload;
   if (status !== "running") return undefined;
@@ -28,14 +37,16 @@ export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairme
       reason: `its node "${node.name}" responds, but has not reported its current state yet`,
     };
   }
-  // A mirrored volume shows by its heartbeats whether the disk's failure affects it.
+  // A disk failure stalls a workload with unmirrored volumes. A workload with mirrored volumes is affected
+  // only if it reports a stall.
   if (
     node.conditions.includes("disk") &&
     (stall || !mirrored && request && requestedVolumes(request).length > 0)
   ) {
     return { status: "stalled", reason: `its node "${node.name}" cannot write to its disk` };
   }
-  // Without volumes, a workload that its node has given up may serve until it is replaced.
+  // Only a mirrored workload stalls when it is evicted. An evicted workload without volumes may keep serving
+  // until it is replaced.
   if (mirrored && givenUp !== "") return { status: "stalled", reason: givenUp };
   return stall && { status: "stalled", reason: stall.reason };
 }

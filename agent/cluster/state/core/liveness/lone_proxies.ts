@@ -7,51 +7,64 @@ import { MAX_MACHINE_PROBES, PROXY_MISSES, PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_
 import type { NodeView } from "../state_table.ts";
 import { hopPortOf } from "../tags.ts";
 
-/** The proxy of a node whose agent is away. Times are monotonic milliseconds. */
+/** The proxy of a node whose agent is down. Times are monotonic, in milliseconds. */
 interface LoneProxy {
   nodeId: string;
   address: ProxyProbe["address"];
-  /** Number of probes since the last that it has accepted. */
+  /** Number of consecutive failed probes. */
   misses: number;
   answeredMs?: number;
-  /** Time of the next probe; Infinity during one, and after the last. */
+  /** Time of the next probe. Infinity while a probe is in flight, and after probing has been abandoned. */
   dueMs: number;
   /** The probe in flight. */
   probe?: ProxyProbe;
-  /** Ids of its workloads that another node has taken over. They stay here, or they would serve again when their successors are removed. */
+  /**
+   * Ids of the node's workloads that another node has taken over. Ids are never removed from this set,
+   * because the old instances would otherwise get requests again when their replacements are removed.
+   */
   replaced: Set<string>;
 }
 
 /**
- * Decides which workloads of unreachable nodes still get requests (rule 7h in docs/development/rules.md). A proxy outlives its agent,
- * so it is presumed to serve until its hop port refuses or ignores a probe.
+ * Decides which workloads of unreachable nodes still get requests (rule 7h in docs/development/rules.md). A
+ * proxy keeps running when its agent is down, so it is presumed to be serving until a probe of its port is
+ * refused or times out.
  */
 export class LoneProxies {
   readonly #context: CoreContext;
-  /** By node id. */
+  /** The proxies of unreachable nodes, by node id. */
   readonly #proxies = new Map<string, LoneProxy>();
-  /** Instances without volumes that only {@linkcode learned} knows, by the ids of node and workload. */
+  /**
+   * Instances without volumes that are known only from relayed states (see {@linkcode learned}), by node id
+   * and then by workload id.
+   */
   readonly #relayed = new Map<string, Map<string, Instance>>();
 
   constructor(context: CoreContext, private readonly lastProxyOf?: ClusterCoreOptions["lastProxyOf"]) {
     this.#context = context;
   }
 
-  /** Must be called when a node has become reachable or unreachable, or was forgotten. `isSilent` says that its machine does not answer. */
+  /**
+   * Must be called when a node has become reachable or unreachable, or was removed. `isSilent` means that the
+   * node's machine does not respond.
+   */
   changed(view: NodeView, { isSilent = false } = {}): void {
     const { table, nowMs } = this.#context;
     const port = hopPortOf(view.member);
     if (this.#relayed.has(view.id)) this.#touch(view.id);
     if (view.life === "live" || table.get(view.id) !== view) return void this.#proxies.delete(view.id);
     if (this.#proxies.has(view.id) || port === undefined || !view.state?.workloads.size) return;
-    // A probe is small enough for a bad link, but requests are not.
+    // Do not probe a node with a bad link. The small probe would pass, but real requests would not.
     const isUseless = isSilent || view.hasBadLink;
     const start = isUseless ? { misses: PROXY_MISSES, dueMs: Infinity } : { misses: 0, dueMs: nowMs };
     const address = { host: view.member.address.host, port };
     this.#proxies.set(view.id, { nodeId: view.id, address, ...start, replaced: new Set() });
   }
 
-  /** Takes a state that another node has relayed. That of a member whose agent went away before this one started counts only for routes. */
+  /**
+   * Handles a node's state that a peer has relayed. If that node's agent went down before the local agent
+   * started, the state is used only to route requests.
+   */
   learned(update: StateUpdate): void {
     const { table, selfId } = this.#context;
     const nodeId = update.state?.node?.id ?? "";
@@ -66,7 +79,11 @@ export class LoneProxies {
     this.#touch(nodeId);
   }
 
-  /** Re-evaluates a workload. One with volumes is replaced as soon as another node starts it, any other once that serves. */
+  /**
+   * Checks whether a workload's instances on unreachable nodes have been replaced. A workload with volumes
+   * counts as replaced as soon as another node starts it. Any other workload counts as replaced once the new
+   * instance is serving.
+   */
   check(id: string): void {
     const { instances } = this.#context;
     for (const { nodeId } of instances.of(id)) this.#checkAbsent(nodeId);
@@ -76,7 +93,10 @@ export class LoneProxies {
     for (const { nodeId } of instances.of(id)) this.#proxies.get(nodeId)?.replaced.add(id);
   }
 
-  /** Includes a node whose agent was stopped before this one started, of which gossip says nothing. */
+  /**
+   * Starts tracking the proxy of a node whose agent was stopped before the local agent started. Gossip
+   * reports nothing about such a node.
+   */
   #checkAbsent(nodeId: string): void {
     const node = this.#context.absent.get(nodeId);
     if (node === undefined || this.#relayed.has(nodeId)) return;
@@ -101,7 +121,7 @@ export class LoneProxies {
     return this.#proxies.get(nodeId)?.address;
   }
 
-  /** Returns the instance of a workload that gets requests although its agent is away, if any. */
+  /** Returns the instance of a workload that gets requests although its node's agent is down, if any. */
   served(id: string): Instance | undefined {
     const { instances, tombstones } = this.#context;
     if (this.#proxies.size + this.#relayed.size === 0 || tombstones.has(id)) return undefined;
@@ -110,22 +130,25 @@ export class LoneProxies {
       ...[...this.#relayed.values()].flatMap((relayed) => relayed.get(id) ?? []),
     ]);
     if (best === undefined || this.#proxies.get(best.nodeId)?.replaced.has(id)) return undefined;
-    // A node that returns is live before its state arrives.
+    // Keep routing to a node that has just reconnected. It counts as live before its state arrives.
     if (!this.isUp(best.nodeId) && !instances.isLive(best.nodeId)) return undefined;
     return isPastStart(best.state) && best.state.givenUp === "" ? best : undefined;
   }
 
-  /** Reports whether the proxy of an unreachable node serves. */
+  /** Returns whether the proxy of an unreachable node is serving. */
   isUp(nodeId: string): boolean {
     return this.#proxies.get(nodeId)?.misses === 0;
   }
 
-  /** Returns when the proxy of an unreachable node has last accepted a probe; undefined if it has not. */
+  /** Returns when the proxy of an unreachable node last accepted a probe; undefined if it never did. */
   answeredMs(nodeId: string): number | undefined {
     return this.#proxies.get(nodeId)?.answeredMs;
   }
 
-  /** Handles the result of the effect `probe-proxy`. Ignores one from an earlier absence. */
+  /**
+   * Handles the result of the effect `probe-proxy`. Ignores the result of a probe from an earlier outage of
+   * the node.
+   */
   probed(probe: ProxyProbe, isOpen: boolean): void {
     const { nowMs, size } = this.#context;
     const proxy = this.#proxies.get(probe.nodeId);
@@ -138,7 +161,10 @@ export class LoneProxies {
     if (proxy.misses < PROXY_MISSES) proxy.dueMs = nowMs + intervalMs * 2 ** proxy.misses;
   }
 
-  /** Forgets the relayed states of nodes that have sent their own, and emits the probes that are due. */
+  /**
+   * Drops the relayed states of nodes that have since sent their state directly, and emits the probes that
+   * are due.
+   */
   tick(): void {
     const { nowMs, table } = this.#context;
     for (const nodeId of this.#relayed.keys()) {

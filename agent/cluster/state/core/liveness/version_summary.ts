@@ -9,7 +9,10 @@ interface Summarized {
   summand: number;
 }
 
-/** Number of buckets. It is part of the protocol, like {@linkcode bucketOf}. */
+/**
+ * Number of hash buckets into which nodes are divided for comparing state versions. Part of the protocol,
+ * like {@linkcode bucketOf}.
+ */
 export const BUCKETS = 128;
 
 /** Returns the index of a node's bucket. */
@@ -17,7 +20,10 @@ export function bucketOf(nodeId: string): number {
   return hashText(nodeId)[0] & (BUCKETS - 1);
 }
 
-/** Digests of the states of all live nodes, by which two nodes find out cheaply whether and where their knowledge differs. */
+/**
+ * Digests of the states of all live nodes. Two nodes compare these digests to find out cheaply which states
+ * they disagree on.
+ */
 export class VersionSummary {
   readonly #buckets = new Uint32Array(BUCKETS);
 
@@ -31,7 +37,7 @@ export class VersionSummary {
     this.#set(view, 0);
   }
 
-  /** Returns the buckets, including this node with the hash of its own state. */
+  /** Returns the digest of each bucket. `own` adds the local node's state to its bucket. */
   buckets(own: { nodeId: string; hash: bigint }): Uint32Array {
     const buckets = this.#buckets.slice();
     buckets[bucketOf(own.nodeId)] ^= summandOf(own.hash);
@@ -49,7 +55,10 @@ export class VersionSummary {
   }
 }
 
-/** A state's hash covers the node's id and the version. V8 stores 30 bits without an allocation. */
+/**
+ * Reduces a state's hash to 30 bits, which V8 stores without an allocation. The hash already includes the
+ * node's id and the state's version.
+ */
 function summandOf(hash: bigint): number {
   return Number(hash & 0x3fff_ffffn);
 }

@@ -2,8 +2,9 @@ import { WATCHERS } from "../limits.ts";
 import type { NodeView, StateTable } from "../state_table.ts";
 
 /**
- * Decides who watches whom. The nodes form a ring in the order of their ids, which are random, and each is watched by the next
- * {@linkcode WATCHERS} live ones. Nodes need not agree on the ring: a watcher that gets no heartbeat asks for one.
+ * Decides which nodes monitor each other's heartbeats. The nodes form a ring ordered by their random ids, and
+ * each node is watched by the next {@linkcode WATCHERS} live nodes. Nodes need not agree on the ring, because
+ * a watcher that gets no heartbeat asks for one.
  */
 export class WatchRing {
   readonly #selfId: string;
@@ -15,7 +16,10 @@ export class WatchRing {
     this.#table = table;
   }
 
-  /** The other nodes of the ring, reachable or not. The first follows this node, and the last precedes it. */
+  /**
+   * All other nodes in ring order, reachable or not. The first is the local node's successor, and the last is
+   * its predecessor.
+   */
   get others(): readonly NodeView[] {
     return this.#sorted ??= this.#sort();
   }
@@ -25,12 +29,14 @@ export class WatchRing {
     this.#sorted = undefined;
   }
 
-  /** Returns the nodes that watch this one. */
+  /** Returns the nodes that monitor the local node's heartbeats. */
   watchers(): NodeView[] {
     return this.others.values().filter(({ life }) => life === "live").take(WATCHERS).toArray();
   }
 
-  /** Yields the nodes before this one that have neither failed nor left, the nearest first. */
+  /**
+   * Yields the local node's predecessors on the ring that have neither failed nor left, the nearest first.
+   */
   *predecessors(): Generator<NodeView> {
     const { others } = this;
     for (let i = others.length - 1; i >= 0; i--) if (others[i].member.status === "alive") yield others[i];

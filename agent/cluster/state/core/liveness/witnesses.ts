@@ -69,10 +69,11 @@ export class Witnesses {
     for (const id of about) {
       const each = this.#cases.get(id)!;
       each.askedMs = nowMs;
-      // Responses of witnesses that reached the node may be outdated.
+      // Discard the responses of witnesses that could still reach the node, because they may be outdated.
       for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
     }
-    // Those that have confirmed another failure come first, because a new connection costs far more than a question.
+    // Prefer witnesses that have confirmed another failure, because opening a new connection costs far more
+    // than asking a question.
     const confirming = [...this.#cases].filter(([id]) => !about.includes(id)).map(([, { answers }]) =>
       answers
     );
