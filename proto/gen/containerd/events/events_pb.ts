@@ -96,7 +96,7 @@ export type TaskDelete = Message<"containerd.events.TaskDelete"> & {
   exitedAt?: Timestamp | undefined;
 
   /**
-   * Set when an exec was deleted, or to the container's id.
+   * Id of the deleted exec process, or else the container's id.
    *
    * @generated from field: string id = 5;
    */

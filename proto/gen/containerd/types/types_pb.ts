@@ -2,7 +2,8 @@
 // @generated from file containerd/types/types.proto (package containerd.types, syntax proto3)
 /* eslint-disable */
 
-// containerd's shared messages, as far as this project speaks of them. Numbers are those of containerd 1.6 to 2.x.
+// The subset of containerd's shared messages that this project uses. Field numbers match containerd 1.6 to
+// 2.x.
 
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
@@ -17,7 +18,7 @@ export const file_containerd_types_types: GenFile = /*@__PURE__*/
   fileDesc("Chxjb250YWluZXJkL3R5cGVzL3R5cGVzLnByb3RvEhBjb250YWluZXJkLnR5cGVzIkYKBU1vdW50EgwKBHR5cGUYASABKAkSDgoGc291cmNlGAIgASgJEg4KBnRhcmdldBgDIAEoCRIPCgdvcHRpb25zGAQgAygJIrYBCgpEZXNjcmlwdG9yEhIKCm1lZGlhX3R5cGUYASABKAkSDgoGZGlnZXN0GAIgASgJEgwKBHNpemUYAyABKAMSQgoLYW5ub3RhdGlvbnMYBSADKAsyLS5jb250YWluZXJkLnR5cGVzLkRlc2NyaXB0b3IuQW5ub3RhdGlvbnNFbnRyeRoyChBBbm5vdGF0aW9uc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZwoGTWV0cmljEi0KCXRpbWVzdGFtcBgBIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASCgoCaWQYAiABKAkSIgoEZGF0YRgDIAEoCzIULmdvb2dsZS5wcm90b2J1Zi5BbnliBnByb3RvMw", [file_google_protobuf_any, file_google_protobuf_timestamp]);
 
 /**
- * A mount as a snapshotter hands it out and the shim carries it out.
+ * A mount, which a snapshotter describes and the shim performs.
  *
  * @generated from message containerd.types.Mount
  */
@@ -33,7 +34,7 @@ export type Mount = Message<"containerd.types.Mount"> & {
   source: string;
 
   /**
-   * Below the root the mounts are made in; 1.7 and later fill it.
+   * Mount point, relative to the root file system. Set by containerd 1.7 and later.
    *
    * @generated from field: string target = 3;
    */
@@ -87,7 +88,7 @@ export const DescriptorSchema: GenMessage<Descriptor> = /*@__PURE__*/
   messageDesc(file_containerd_types_types, 1);
 
 /**
- * One task's resource figures; what data holds depends on the cgroup version.
+ * Resource usage of one task. The type of `data` depends on the cgroup version.
  *
  * @generated from message containerd.types.Metric
  */

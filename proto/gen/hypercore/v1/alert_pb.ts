@@ -13,13 +13,13 @@ export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
   fileDesc("ChhoeXBlcmNvcmUvdjEvYWxlcnQucHJvdG8SDGh5cGVyY29yZS52MSKXAQoHVHJvdWJsZRINCgV0b3BpYxgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg4KBnN0YXR1cxgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRINCgVjYXVzZRgGIAEoCRIOCgZhc3BlY3QYByABKAkSDAoEZ2lzdBgIIAEoCRIRCglpc19wcm9iZWQYCSABKAgiLQoHV2ViaG9vaxILCgN1cmwYASABKAkSFQoNYWZ0ZXJfc2Vjb25kcxgCIAEoDSITChFHZXRXZWJob29rUmVxdWVzdCJwCg1XZWJob29rU3RhdHVzEhUKDWFmdGVyX3NlY29uZHMYASABKA0SDgoGc2VuZGVyGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSJwoIcmVwb3J0ZWQYBCADKAsyFS5oeXBlcmNvcmUudjEuVHJvdWJsZSIWChRSZW1vdmVXZWJob29rUmVxdWVzdCIXChVSZW1vdmVXZWJob29rUmVzcG9uc2Uy9gEKDEFsZXJ0U2VydmljZRJACgpTZXRXZWJob29rEhUuaHlwZXJjb3JlLnYxLldlYmhvb2saGy5oeXBlcmNvcmUudjEuV2ViaG9va1N0YXR1cxJKCgpHZXRXZWJob29rEh8uaHlwZXJjb3JlLnYxLkdldFdlYmhvb2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldlYmhvb2tTdGF0dXMSWAoNUmVtb3ZlV2ViaG9vaxIiLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVzcG9uc2ViBnByb3RvMw");
 
 /**
- * A finding as the webhook has reported it. Also the value of the record "alert/HASH".
+ * A problem that the webhook has reported. Also the value of the record "alert/HASH".
  *
  * @generated from message hypercore.v1.Trouble
  */
 export type Trouble = Message<"hypercore.v1.Trouble"> & {
   /**
-   * As in Finding.
+   * This field and the next five mean the same as in the message Finding.
    *
    * @generated from field: string topic = 1;
    */
@@ -51,7 +51,7 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
   cause: string;
 
   /**
-   * Tells it from others with its topic and subject.
+   * Distinguishes this problem from other problems with the same topic and subject.
    *
    * @generated from field: string aspect = 7;
    */
@@ -65,7 +65,7 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
   gist: string;
 
   /**
-   * Whether only probes show it.
+   * Whether the problem is detected only by active probes.
    *
    * @generated from field: bool is_probed = 9;
    */
@@ -80,7 +80,7 @@ export const TroubleSchema: GenMessage<Trouble> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_alert, 0);
 
 /**
- * Also the value of the sealed record "webhook/settings".
+ * Settings of the alert webhook. Also the value of the encrypted record "webhook/settings".
  *
  * @generated from message hypercore.v1.Webhook
  */
@@ -128,7 +128,7 @@ export type WebhookStatus = Message<"hypercore.v1.WebhookStatus"> & {
   afterSeconds: number;
 
   /**
-   * Name of the node that sends.
+   * Name of the node that sends the alerts.
    *
    * @generated from field: string sender = 2;
    */
@@ -183,7 +183,8 @@ export const RemoveWebhookResponseSchema: GenMessage<RemoveWebhookResponse> = /*
   messageDesc(file_hypercore_v1_alert, 5);
 
 /**
- * The webhook that reports the findings of `hypercore check` that say what is wrong now. Implemented in agent/operations/alerts/.
+ * Configures the webhook that reports current problems, as found by `hypercore check`. Implemented in
+ * agent/operations/alerts/.
  *
  * @generated from service hypercore.v1.AlertService
  */

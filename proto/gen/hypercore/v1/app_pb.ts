@@ -29,7 +29,7 @@ export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
  */
 export type Application = Message<"hypercore.v1.Application"> & {
   /**
-   * Lowercase letters, digits and hyphens, as a part of host names.
+   * Name in lowercase letters, digits and hyphens, because it becomes a part of host names.
    *
    * @generated from field: string name = 1;
    */
@@ -41,7 +41,8 @@ export type Application = Message<"hypercore.v1.Application"> & {
   services: Service[];
 
   /**
-   * Set by `hypercore up`. Without it, a deployment removes all other services.
+   * Set by `hypercore up`, to keep deployed services that `services` does not list. If absent, a deployment
+   * removes those services.
    *
    * @generated from field: hypercore.v1.Merge merge = 30;
    */
@@ -60,7 +61,8 @@ export type Application = Message<"hypercore.v1.Application"> & {
   project?: Project | undefined;
 
   /**
-   * Directories that become volumes with this deployment, and all directories that are excluded from now on. Absent for no change.
+   * The directories that this deployment converts to managed directories, and the complete list of excluded
+   * directories. Absent for no change.
    *
    * @generated from field: hypercore.v1.AppFolders folders = 10;
    */
@@ -72,7 +74,8 @@ export type Application = Message<"hypercore.v1.Application"> & {
   sources?: MountSources | undefined;
 
   /**
-   * Whether the user has chosen copies of the project's paths, by `--no-in-place`.
+   * Whether the user has passed `--no-in-place`, so that services use copies of the project's paths instead
+   * of the paths themselves.
    *
    * @generated from field: bool wants_copies = 40;
    */
@@ -86,7 +89,8 @@ export type Application = Message<"hypercore.v1.Application"> & {
   home?: ProjectHome | undefined;
 
   /**
-   * See AppFolders; absent for no change. It needs that token too.
+   * New value for AppFolders.trusts_tokens; absent for no change. Setting it needs the token in the called
+   * node's data directory.
    *
    * @generated from field: optional bool trusts_tokens = 13;
    */
@@ -101,28 +105,28 @@ export const ApplicationSchema: GenMessage<Application> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 0);
 
 /**
- * Also the record "app-folders/NAME", which outlives the application. See docs/explanations/files.md.
+ * An application's managed directories, and other facts about its data. Also the record "app-folders/NAME",
+ * which outlives the application. See docs/explanations/files.md.
  *
  * @generated from message hypercore.v1.AppFolders
  */
 export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   /**
-   * Every revision mounts these volumes in place of the directories.
+   * The managed directories. Every revision mounts these volumes in place of the directories.
    *
    * @generated from field: repeated hypercore.v1.FolderVolume volumes = 1;
    */
   volumes: FolderVolume[];
 
   /**
-   * Paths that stay on their node despite copies and backups.
+   * Host paths that are excluded from mirroring and backups, and so exist only on their node.
    *
    * @generated from field: repeated string excluded = 2;
    */
   excluded: string[];
 
   /**
-   * Only agents set the following fields.
-   * See Application.
+   * Stores Application.wants_copies. Only agents set this field and the following ones.
    *
    * @generated from field: bool wants_copies = 40;
    */
@@ -136,35 +140,38 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   home?: ProjectHome | undefined;
 
   /**
-   * Whether root has ever given the application bind mounts. Nodes may then still allow it paths that root's deploys no longer mount.
+   * Whether root has ever given the application bind mounts. If so, nodes may still permit paths that root's
+   * deployments no longer mount.
    *
    * @generated from field: bool had_real_paths = 31;
    */
   hadRealPaths: boolean;
 
   /**
-   * Whether root has given it paths of a node or is about to, also with `--no-in-place`. Tokens then get only root_mounts.
+   * Whether root has granted the application host paths, or is about to, even with `--no-in-place`. API
+   * tokens can then use only the mounts in root_mounts.
    *
    * @generated from field: bool has_reserved_paths = 35;
    */
   hasReservedPaths: boolean;
 
   /**
-   * Whether root has decided that writing to them does not count as a host privilege.
+   * Whether root has decided that the application's writable bind mounts do not count as a host privilege.
    *
    * @generated from field: bool trusts_tokens = 33;
    */
   trustsTokens: boolean;
 
   /**
-   * The mounts of root's latest deployment that are paths of a node or in managed directories. Tokens can mount no other part of a project.
+   * The bind mounts, and the mounts in managed directories, of root's latest deployment. API tokens can mount
+   * no other part of a project.
    *
    * @generated from field: repeated hypercore.v1.ServiceMount root_mounts = 32;
    */
   rootMounts: ServiceMount[];
 
   /**
-   * For the services whose images Update has changed since they were last deployed.
+   * One entry for each service whose image was changed by Update after the last deployment.
    *
    * @generated from field: repeated hypercore.v1.UpdatedImage updated_images = 34;
    */
@@ -188,7 +195,7 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   copyId: string;
 
   /**
-   * Ids of the volumes of MarkOutdated, by their names.
+   * The volumes that MarkOutdated has marked: volume name to volume id.
    *
    * @generated from field: map<string, string> outdated = 9;
    */
@@ -207,21 +214,22 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   isFromDocker: boolean;
 
   /**
-   * Set while a deployment that completes copies is being stored.
+   * Set while a deployment that completes the seeding of volumes is being stored.
    *
    * @generated from field: hypercore.v1.PendingFolders pending = 71;
    */
   pending?: PendingFolders | undefined;
 
   /**
-   * Absent if the application has no such volumes, secrets or paths.
+   * The volumes, secrets and paths that the application claims as its own; absent if there are none.
    *
    * @generated from field: hypercore.v1.AppClaims claims = 60;
    */
   claims?: AppClaims | undefined;
 
   /**
-   * Absent if the application was not migrated from Docker, or by version 0.4.0.
+   * Details of the migration from Docker. Absent if the application was not migrated, or was migrated by
+   * version 0.4.0.
    *
    * @generated from field: hypercore.v1.DockerMigration docker_migration = 61;
    */
@@ -243,7 +251,7 @@ export const AppFoldersSchema: GenMessage<AppFolders> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 1);
 
 /**
- * What replaces an application's AppFolders at the moment at which its AppRecord names this revision.
+ * New AppFolders for an application, which take effect as soon as the AppRecord points to `revision`.
  *
  * @generated from message hypercore.v1.PendingFolders
  */
@@ -269,7 +277,8 @@ export const PendingFoldersSchema: GenMessage<PendingFolders> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 2);
 
 /**
- * The DeployRequest.backup of a removed application. Its next deployment inherits that while one of these volumes exists.
+ * The DeployRequest.backup policy of a removed application. The next deployment inherits the policy as long
+ * as one of these volumes exists.
  *
  * @generated from message hypercore.v1.KeptBackup
  */
@@ -299,7 +308,7 @@ export const KeptBackupSchema: GenMessage<KeptBackup> = /*@__PURE__*/
  */
 export type FolderVolume = Message<"hypercore.v1.FolderVolume"> & {
   /**
-   * Absolute, without symbolic links.
+   * Absolute path of the directory, without symbolic links.
    *
    * @generated from field: string path = 1;
    */
@@ -335,7 +344,8 @@ export type UpdatedImage = Message<"hypercore.v1.UpdatedImage"> & {
   service: string;
 
   /**
-   * The image of its Compose file, and the one that it has instead.
+   * `deployed` is the image in the service's Compose file, and `present` is the image that Update has set
+   * instead.
    *
    * @generated from field: string deployed = 2;
    */
@@ -369,7 +379,8 @@ export type ServiceMount = Message<"hypercore.v1.ServiceMount"> & {
   mount?: Mount | undefined;
 
   /**
-   * From a checkout until the next deployment of the service: where its files are, as "NODE:PATH".
+   * Where the mount's files are after a checkout, as "NODE:PATH". Cleared by the next deployment of the
+   * service.
    *
    * @generated from field: string left_at = 3;
    */
@@ -393,7 +404,7 @@ export type ReservePathsRequest = Message<"hypercore.v1.ReservePathsRequest"> & 
   application: string;
 
   /**
-   * False once root has withdrawn them again.
+   * True to reserve the paths, false to release the reservation.
    *
    * @generated from field: bool is_reserved = 2;
    */
@@ -442,7 +453,7 @@ export const GetFoldersRequestSchema: GenMessage<GetFoldersRequest> = /*@__PURE_
  */
 export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
   /**
-   * The called node.
+   * Name and id of the called node.
    *
    * @generated from field: string node = 30;
    */
@@ -480,21 +491,22 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
   hasHome: boolean;
 
   /**
-   * Absent unless the application has managed directories.
+   * The application's home node. Absent unless the application has managed directories.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */
   home?: AppHome | undefined;
 
   /**
-   * Empty for tokens with a scope.
+   * The managed directories of other applications. Empty if the caller's token has a scope.
    *
    * @generated from field: repeated hypercore.v1.SharedFolder shared = 25;
    */
   shared: SharedFolder[];
 
   /**
-   * Likewise.
+   * Volumes of other applications that several projects shared in Docker. Empty if the caller's token has a
+   * scope.
    *
    * @generated from field: repeated hypercore.v1.SharedVolume shared_volumes = 26;
    */
@@ -590,7 +602,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
   template?: VmSpawnRequest | undefined;
 
   /**
-   * Number of replicas; 1 if zero. A service with zero replicas is disabled by `is_disabled`.
+   * Number of replicas; zero means 1. To run no replicas, set `is_disabled`.
    *
    * @generated from field: uint32 replicas = 3;
    */
@@ -607,7 +619,8 @@ export type Service = Message<"hypercore.v1.Service"> & {
   dependsOn: Dependency[];
 
   /**
-   * Stops old replicas before new ones start, a single one also in a move. Services with volumes or writable pinned directories always do.
+   * Whether to stop old replicas before new ones start. For a service with one replica, this also applies to
+   * moves. Services with volumes or writable pinned directories always stop first.
    *
    * @generated from field: bool stop_first = 6;
    */
@@ -621,14 +634,14 @@ export type Service = Message<"hypercore.v1.Service"> & {
   updateParallelism: number;
 
   /**
-   * Pause after each of these replacements.
+   * Pause after each batch of replicas that an update replaces, in milliseconds.
    *
    * @generated from field: uint32 update_delay_ms = 42;
    */
   updateDelayMs: number;
 
   /**
-   * Requests of a client go to the same replica, which a cookie names.
+   * Whether a cookie keeps all requests of a client on the same replica.
    *
    * @generated from field: bool sticky = 7;
    */
@@ -655,35 +668,37 @@ export type Service = Message<"hypercore.v1.Service"> & {
   externalVolumes: string[];
 
   /**
-   * Set in revisions: the backup settings that the service was deployed with. Its template has those that apply.
+   * Set in revisions: the backup policy that the service itself declared. `template` has the effective
+   * policy.
    *
    * @generated from field: cluster.services.api.BackupPolicy declared_backup = 9;
    */
   declaredBackup?: BackupPolicy | undefined;
 
   /**
-   * Runs one replica on each node that meets its constraints, each with volumes of its own.
+   * Runs one replica on each node that meets the service's constraints. Each replica has separate volumes.
    *
    * @generated from field: bool is_global = 40;
    */
   isGlobal: boolean;
 
   /**
-   * Set in revisions by a deployment: the number of copies that the service was deployed with. Its template has the one that applies.
+   * Set in revisions by a deployment: the number of volume copies that the service itself declared.
+   * `template` has the effective number.
    *
    * @generated from field: optional uint32 declared_copies = 43;
    */
   declaredCopies?: number | undefined;
 
   /**
-   * The number of replicas in the Compose file, if a command has given it another one.
+   * The number of replicas in the Compose file. Set only if a command has overridden that number.
    *
    * @generated from field: optional uint32 declared_replicas = 44;
    */
   declaredReplicas?: number | undefined;
 
   /**
-   * Paths of its node that the Compose file leaves out of copies and backups.
+   * Host paths that the Compose file excludes from mirroring and backups.
    *
    * @generated from field: repeated string excluded_folders = 50;
    */
@@ -698,20 +713,23 @@ export const ServiceSchema: GenMessage<Service> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 14);
 
 /**
- * How services join those that are deployed, as in `docker compose up`. The others stay as they are, and completed ones run again.
+ * How to merge services into a deployed application, as `docker compose up` does. Deployed services that the
+ * request does not list stay as they are, and completed services run again.
  *
  * @generated from message hypercore.v1.Merge
  */
 export type Merge = Message<"hypercore.v1.Merge"> & {
   /**
-   * Services of the files whose profiles are not active. Those that the files lack altogether are orphans.
+   * Services in the Compose files whose profiles are not active. Deployed services that are not in the files
+   * at all are orphans.
    *
    * @generated from field: repeated string inactive_services = 1;
    */
   inactiveServices: string[];
 
   /**
-   * Removes the orphans. They have ended before the outcome is sent.
+   * Whether to remove orphans (deployed services that are not in the Compose files). They are stopped before
+   * the outcome is sent.
    *
    * @generated from field: bool removes_orphans = 2;
    */
@@ -725,21 +743,23 @@ export type Merge = Message<"hypercore.v1.Merge"> & {
   ignoresOrphans: boolean;
 
   /**
-   * Services that have replicas keep their settings, except for the number of replicas.
+   * Whether services that already have replicas keep their settings, except for the number of replicas,
+   * instead of being updated.
    *
    * @generated from field: bool keeps_existing = 4;
    */
   keepsExisting: boolean;
 
   /**
-   * The outcome has a problem if one of the services has failed or is unhealthy.
+   * Whether the outcome reports a problem if one of the services has failed or is unhealthy.
    *
    * @generated from field: bool requires_health = 5;
    */
   requiresHealth: boolean;
 
   /**
-   * Time for which the call waits for replicas to get ready, not counting downloads; zero for no limit. The rollout outlasts it.
+   * How long the call waits for replicas to become ready, not counting image downloads; zero for no limit.
+   * The rollout continues after the timeout.
    *
    * @generated from field: uint32 wait_seconds = 6;
    */
@@ -848,7 +868,7 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   recreated: string[];
 
   /**
-   * Set if the application replaces the containers of another engine.
+   * Set if the application is being migrated from another container engine, such as Docker.
    *
    * @generated from field: hypercore.v1.TakeOver take_over = 20;
    */
@@ -869,29 +889,32 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   keepsBuilds: boolean;
 
   /**
-   * Backup settings of the services that declare none. They remain for later revisions; a zero interval removes them.
+   * Default backup policy for the services that declare none. Later revisions inherit the policy; a zero
+   * interval removes it.
    *
    * @generated from field: cluster.services.api.BackupPolicy backup = 3;
    */
   backup?: BackupPolicy | undefined;
 
   /**
-   * Number of copies for the volumes of the services that declare none. It remains for later revisions; 1 converts these volumes
-   * back, and ends that. Zero changes nothing.
+   * Default number of volume copies for the services that declare none. Later revisions inherit the number. 1
+   * converts the volumes back to a single copy and removes the default. Zero changes nothing.
    *
    * @generated from field: uint32 copies = 11;
    */
   copies: number;
 
   /**
-   * Like a dry run, but converts the volumes in use that get mirrors or snapshots. For a client that stops services before it deploys.
+   * Like a dry run, but converts the volumes in use to disk images if they get mirrors or snapshots. For a
+   * client that stops services before it deploys.
    *
    * @generated from field: bool only_converts = 12;
    */
   onlyConverts: boolean;
 
   /**
-   * Sources of bind mounts that the client will allow or create on the called node. A dry run does not look for them there.
+   * Sources of bind mounts that the client will permit or create on the called node before it deploys. A dry
+   * run does not check that these paths exist.
    *
    * @generated from field: repeated string pending_paths = 40;
    */
@@ -935,13 +958,14 @@ export const GetProtectionRequestSchema: GenMessage<GetProtectionRequest> = /*@_
   messageDesc(file_hypercore_v1_app, 19);
 
 /**
- * Settings for the services of an application that declare none.
+ * The default number of volume copies and backup policy, for the services of an application that declare
+ * none.
  *
  * @generated from message hypercore.v1.Protection
  */
 export type Protection = Message<"hypercore.v1.Protection"> & {
   /**
-   * Zero for none.
+   * Default number of copies of each volume; zero if there is no default.
    *
    * @generated from field: uint32 copies = 1;
    */
@@ -961,28 +985,32 @@ export const ProtectionSchema: GenMessage<Protection> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 20);
 
 /**
- * What an application takes over from the containers that it replaces. A dry run plans its volumes on the called node where it can.
- * Services with pinned directories start on that node. Clients reach the application only once its rollout has succeeded.
+ * What an application inherits from the containers that it replaces in a migration from Docker. A dry run
+ * places the volumes on the called node where possible. Services with pinned directories start on that node.
+ * Clients reach the application only once the rollout has succeeded.
  *
  * @generated from message hypercore.v1.TakeOver
  */
 export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
   /**
-   * Host ports of the called node that are free by the time of the deployment. A dry run does not try to open them there.
+   * Host ports that are still in use on the called node, but will be free at the deployment. A dry run does
+   * not try to open these ports.
    *
    * @generated from field: repeated uint32 ports = 1;
    */
   ports: number[];
 
   /**
-   * Default host names by slot id, each of 12 hexadecimal digits. The slots keep them.
+   * Host names that the replicas inherit, by slot id. Each has 12 hexadecimal digits, and stays with the slot
+   * when the replica is replaced.
    *
    * @generated from field: map<string, string> hostnames = 2;
    */
   hostnames: { [key: string]: string };
 
   /**
-   * Versions of the images' tags, by service name. Only for the role admin, because policies judge the tag.
+   * Image digests to use for the tags, by service name. Only for the role admin, because policies check only
+   * the tag.
    *
    * @generated from field: map<string, string> image_digests = 3;
    */
@@ -996,7 +1024,7 @@ export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
   opensWith: string;
 
   /**
-   * Whether the containers have run on the called node, which then becomes the home node.
+   * Whether the replaced containers ran on the called node, which then becomes the home node.
    *
    * @generated from field: bool is_local = 20;
    */
@@ -1020,7 +1048,7 @@ export type RollbackRequest = Message<"hypercore.v1.RollbackRequest"> & {
   application: string;
 
   /**
-   * Number of the revision; the one that was served before the current one if zero.
+   * Number of the revision to roll back to. Zero means the revision that served before the current one.
    *
    * @generated from field: uint64 revision = 2;
    */
@@ -1114,7 +1142,7 @@ export type ChangeSourcesRequest = Message<"hypercore.v1.ChangeSourcesRequest"> 
   changes: SourceChange[];
 
   /**
-   * The contents of their copies.
+   * Contents of the ContentFile messages in `changes`.
    *
    * @generated from field: repeated hypercore.v1.Content contents = 3;
    */
@@ -1145,14 +1173,14 @@ export type SourceChange = Message<"hypercore.v1.SourceChange"> & {
   mount?: Mount | undefined;
 
   /**
-   * Its new source if it is a bind mount, or its new subpath if it is a volume.
+   * The mount's new source if it is a bind mount, or the new subpath if it is a volume.
    *
    * @generated from field: string path = 3;
    */
   path: string;
 
   /**
-   * What other nodes get from now on; see Mount.home. Absent for no change.
+   * The content that nodes other than the home node mount from now on; see Mount.home. Absent for no change.
    *
    * @generated from field: cluster.services.api.ContentFile copy = 4;
    */
@@ -1189,7 +1217,7 @@ export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
   application: string;
 
   /**
-   * Empty for all.
+   * Services to stop; empty for all.
    *
    * @generated from field: repeated string services = 2;
    */
@@ -1220,7 +1248,7 @@ export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
   application: string;
 
   /**
-   * Empty for all.
+   * Services to start; empty for all.
    *
    * @generated from field: repeated string services = 2;
    */
@@ -1253,7 +1281,8 @@ export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
  */
 export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
   /**
-   * Has one service, whose template describes the job. An application of this name must exist.
+   * An application with exactly one service, whose template describes the job. An application of this name
+   * must be deployed.
    *
    * @generated from field: hypercore.v1.Application application = 1;
    */
@@ -1390,7 +1419,7 @@ export type ServiceImage = Message<"hypercore.v1.ServiceImage"> & {
   imageRef: string;
 
   /**
-   * Of its index or manifest.
+   * Digest of the image's index or manifest.
    *
    * @generated from field: string digest = 3;
    */
@@ -1438,7 +1467,8 @@ export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__P
  */
 export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
   /**
-   * "pulled", "current" (all replicas run it already) or "skipped" (built, loaded, or given by its digest).
+   * "pulled", "current" (all replicas already run this version) or "skipped" (the image was built, loaded, or
+   * specified by digest).
    *
    * @generated from field: string status = 1;
    */
@@ -1474,7 +1504,8 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
   removeVolumes: boolean;
 
   /**
-   * Fails with ALREADY_EXISTS unless the application is a TakeOver that no client can have reached.
+   * Fails with ALREADY_EXISTS unless the application is a migration from Docker (see TakeOver) that has never
+   * been exposed to clients.
    *
    * @generated from field: bool only_if_withheld = 10;
    */
@@ -1515,14 +1546,14 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
   moment?: AppMoment | undefined;
 
   /**
-   * Directories of nodes to which its services write. No backup has them.
+   * Host directories to which the application's services write. These directories are not backed up.
    *
    * @generated from field: repeated string folders = 2;
    */
   folders: string[];
 
   /**
-   * What the backup may lack.
+   * Warnings about data that may be missing from the backup.
    *
    * @generated from field: repeated string warnings = 3;
    */
@@ -1537,7 +1568,7 @@ export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE_
   messageDesc(file_hypercore_v1_app, 41);
 
 /**
- * Backups of an application's volumes as of one time.
+ * A restore point: backups of an application's volumes that were all taken at the same time.
  *
  * @generated from message hypercore.v1.AppMoment
  */
@@ -1560,14 +1591,14 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
   nodes: string[];
 
   /**
-   * Whether it cannot be restored, because a disk has damaged its data.
+   * Whether the restore point is unusable, because the stored data is corrupt.
    *
    * @generated from field: bool is_lost = 4;
    */
   isLost: boolean;
 
   /**
-   * Whether it records the images of the services. Restore points of version 0.4.0 do not.
+   * Whether the restore point records the images of the services. Restore points of version 0.4.0 do not.
    *
    * @generated from field: bool has_images = 5;
    */
@@ -1617,7 +1648,8 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
   moments: AppMoment[];
 
   /**
-   * A sentence for each volume of which no backup can be reached. Its restore points are missing.
+   * A sentence for each volume whose backups are all unreachable. The restore points of such a volume are
+   * missing from the list.
    *
    * @generated from field: repeated string unreachable = 2;
    */
@@ -1667,7 +1699,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
   atMs: bigint;
 
   /**
-   * Takes it from the offsite target.
+   * Whether to restore from the offsite target, instead of from backups on nodes.
    *
    * @generated from field: bool offsite = 3;
    */
@@ -1705,14 +1737,14 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
   volumes: ReplacedVolume[];
 
   /**
-   * Volumes and directories of nodes that the restore point does not have.
+   * Volumes and host directories that stay unchanged, because the restore point does not include them.
    *
    * @generated from field: repeated string unchanged = 3;
    */
   unchanged: string[];
 
   /**
-   * Why data is not back or cannot be read, and why replicas do not serve with it.
+   * Problems after the restore: data that was not restored or cannot be read, and replicas that do not serve.
    *
    * @generated from field: repeated string problems = 4;
    */
@@ -1755,7 +1787,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
   node: string;
 
   /**
-   * Name of the volume with the replaced data; empty if that was missing.
+   * Name of the volume that keeps the data from before the restore; empty if there was no such data.
    *
    * @generated from field: string kept_as = 3;
    */
@@ -1798,7 +1830,7 @@ export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*
  */
 export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppResponse"> & {
   /**
-   * Names of the volumes whose restore was announced.
+   * Names of the volumes whose restore notice was dismissed.
    *
    * @generated from field: repeated string volumes = 1;
    */
@@ -1854,7 +1886,7 @@ export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 50);
 
 /**
- * The answer to a call in plain JSON of a method that streams RolloutEvent.
+ * The response if a method that streams RolloutEvent is called with plain JSON instead of as a stream.
  *
  * @generated from message hypercore.v1.RolloutResult
  */
@@ -1914,7 +1946,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
   changes: ServiceChange[];
 
   /**
-   * What the user may have to act on, such as an update that stops replicas first for lack of capacity.
+   * Notes that the user may have to act on, such as an update that stops replicas first for lack of capacity.
    *
    * @generated from field: repeated string notes = 3;
    */
@@ -1928,22 +1960,24 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
   warnings: string[];
 
   /**
-   * For each volume of a new replica, the name of a node that can run its services. Clients create missing volumes there.
-   * With a TakeOver, it also has the node of each new replica by its slot id, for the volumes that images declare.
+   * For each volume of a new replica, the name of a node that can run the volume's services. Clients create
+   * missing volumes on that node. In a migration from Docker, the map also has the node of each new replica
+   * by slot id, for the volumes that images declare.
    *
    * @generated from field: map<string, string> volume_nodes = 8;
    */
   volumeNodes: { [key: string]: string };
 
   /**
-   * What needs no action, such as the node on which a service stays.
+   * Information that needs no action, such as the node on which a service stays.
    *
    * @generated from field: repeated string details = 9;
    */
   details: string[];
 
   /**
-   * The warnings that each deployment of this application would repeat, because they are about a state that its owner has chosen.
+   * Warnings that every deployment of this application would repeat, because they concern a setup that the
+   * owner has chosen.
    *
    * @generated from field: repeated string lasting_warnings = 10;
    */
@@ -2075,14 +2109,15 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
   urls: string[];
 
   /**
-   * The host by which they name the answering node.
+   * The host name or address that stands for the responding node in `urls`.
    *
    * @generated from field: string node_host = 10;
    */
   nodeHost: string;
 
   /**
-   * The base domain if it is only a default, so that no DNS leads its names to the cluster; otherwise empty.
+   * The base domain if it is only the default, so that names below it do not resolve to the cluster;
+   * otherwise empty.
    *
    * @generated from field: string unregistered_domain = 11;
    */
@@ -2096,7 +2131,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
   volumes: VolumeOutcome[];
 
   /**
-   * See AppState.troubles.
+   * A sentence for each service that is unhealthy, degraded or down, as in AppState.troubles.
    *
    * @generated from field: repeated string warnings = 6;
    */
@@ -2163,15 +2198,16 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   revision: bigint;
 
   /**
-   * "running", "unhealthy" (a service gets requests despite its health check), "degraded" (some do not serve), "down" (no replica of
-   * a service does), "failed" (no rollout has succeeded yet), "stopped", "partly stopped", "rolling out" or "removing".
+   * "running", "unhealthy" (a service gets requests although its health check fails), "degraded" (some
+   * replicas do not serve), "down" (no replica of some service serves), "failed" (no rollout has succeeded
+   * yet), "stopped", "partly stopped", "rolling out" or "removing".
    *
    * @generated from field: string status = 3;
    */
   status: string;
 
   /**
-   * Why the latest rollout failed. The revision before it may run well.
+   * Why the latest rollout failed. The previous revision may still be running fine.
    *
    * @generated from field: string problem = 4;
    */
@@ -2190,14 +2226,15 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   revisions: RevisionState[];
 
   /**
-   * Ports that are not known to speak HTTP are given as HOST:PORT.
+   * URLs of the application. Ports that are not known to speak HTTP are given as HOST:PORT.
    *
    * @generated from field: repeated string urls = 7;
    */
   urls: string[];
 
   /**
-   * A sentence for each service that is unhealthy, degraded or down. During a rollout, only for those that are down for long.
+   * Problems: a sentence for each service that is unhealthy, degraded or down. During a rollout, only for the
+   * services that have been down for a long time.
    *
    * @generated from field: repeated string troubles = 10;
    */
@@ -2211,7 +2248,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   copies: number;
 
   /**
-   * Absent unless the application has managed directories.
+   * The application's home node. Absent unless the application has managed directories.
    *
    * @generated from field: hypercore.v1.AppHome home = 20;
    */
@@ -2240,7 +2277,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
   image: string;
 
   /**
-   * Digest that the registry had for the tag when it was last asked; empty if the service has this one.
+   * Digest that the registry last reported for the tag; empty if the service already runs that version.
    *
    * @generated from field: string newer_image = 15;
    */
@@ -2271,14 +2308,15 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
   workloadIds: string[];
 
   /**
-   * Names of its volumes and paths of its pinned directories, and the nodes that have them.
+   * Maps the name of each volume, and the path of each pinned directory, to the nodes that have the data.
    *
    * @generated from field: map<string, string> volumes = 6;
    */
   volumes: { [key: string]: string };
 
   /**
-   * Volumes whose data went back to a backup, with its time, until an operator acknowledges that.
+   * Volumes that were restored from a backup, with the time of that backup. An entry remains until an
+   * operator acknowledges it.
    *
    * @generated from field: map<string, int64> restored_at_ms = 7;
    */
@@ -2292,7 +2330,8 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
   copies: { [key: string]: string };
 
   /**
-   * Names of its existing anonymous volumes inside bind mounts. A client that removes the service sets them aside.
+   * Names of the service's existing anonymous volumes that are mounted inside bind mounts. A client that
+   * removes the service sets these volumes aside.
    *
    * @generated from field: repeated string renewed_volumes = 31;
    */
@@ -2333,7 +2372,8 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
   cause: string;
 
   /**
-   * "serving", "partly serving" (it has failed, but services with data keep it), "replaced", "failed" or "lost" (another one was deployed at the same time in a partition).
+   * "serving", "partly serving" (the rollout failed, but services with data stay on this revision),
+   * "replaced", "failed" or "lost" (another revision was deployed at the same time during a partition).
    *
    * @generated from field: string status = 5;
    */
@@ -2358,7 +2398,8 @@ export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 61);
 
 /**
- * Record "app/NAME", written by each change. Removed with the application.
+ * Record "app/NAME": the desired state of an application. Every change rewrites the record, and it is removed
+ * with the application.
  *
  * @generated from message hypercore.v1.AppRecord
  */
@@ -2383,7 +2424,8 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
   removesVolumes: boolean;
 
   /**
-   * The node that wrote it did not reach a majority of the members. A controller without a majority obeys only such records.
+   * Whether the node that wrote the record could not reach a majority of the members. A controller without a
+   * majority acts only on such records.
    *
    * @generated from field: bool by_minority = 4;
    */
@@ -2397,7 +2439,8 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
   addresses: string[];
 
   /**
-   * Id of the single workload of which the application was made: the first replica of the service with the application's name.
+   * If the application was created from a single workload: that workload's id. The workload became the first
+   * replica of the service that has the application's name.
    *
    * @generated from field: string adopted_id = 6;
    */
@@ -2412,8 +2455,9 @@ export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 62);
 
 /**
- * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
- * changed, except that the digests of its images are added when they have run, and by ChangeSources.
+ * Record "app-revision/NAME/NUMBER-RANDOM", encrypted because environment variables can be secrets. A
+ * revision is immutable with two exceptions: image digests are added once the images have run, and
+ * ChangeSources updates mounts.
  *
  * @generated from message hypercore.v1.AppRevision
  */
@@ -2446,7 +2490,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   cause: string;
 
   /**
-   * Key of the desired revision before this one; empty for the first. In a partial revision, the last that has served as a whole.
+   * Key of the previous desired revision; empty for the first. In a partial revision (the result of a failed
+   * rollout), the key of the last revision that served completely.
    *
    * @generated from field: string previous = 6;
    */
@@ -2460,49 +2505,55 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   backup?: BackupPolicy | undefined;
 
   /**
-   * Secret key for the names of the application's contents. Each revision takes it from the one before.
+   * Secret key for deriving the record names of the application's contents. Each revision inherits the key
+   * from the previous revision.
    *
    * @generated from field: bytes content_key = 8;
    */
   contentKey: Uint8Array;
 
   /**
-   * Key of the record with its Project; empty if it has none.
+   * Key of the record that holds the revision's Project message; empty if there is none.
    *
    * @generated from field: string project = 9;
    */
   project: string;
 
   /**
-   * Node ids by workload id, for new replicas that might not all find room if each chose its own node.
+   * Planned node id by workload id, for new replicas that might not all fit if each were placed
+   * independently.
    *
    * @generated from field: map<string, string> planned_nodes = 12;
    */
   plannedNodes: { [key: string]: string };
 
   /**
-   * Whether it only adapts the global services of the serving revision to the nodes. Its rollout waits for nothing.
+   * Whether the revision only adapts the global services of the serving revision to the current set of nodes.
+   * Such a rollout waits for nothing.
    *
    * @generated from field: bool follows_nodes = 20;
    */
   followsNodes: boolean;
 
   /**
-   * Services for which its rollout does not wait: their dependents start without them, and their replicas may fail.
+   * Services that the rollout does not wait for: services that depend on them start anyway, and their
+   * replicas may fail.
    *
    * @generated from field: repeated string optional_services = 50;
    */
   optionalServices: string[];
 
   /**
-   * Whether it only replaces replicas of the revision before, as when a completed service runs again.
+   * Whether the revision only replaces replicas of the previous revision, as when a completed service runs
+   * again.
    *
    * @generated from field: bool is_repetition = 51;
    */
   isRepetition: boolean;
 
   /**
-   * "start-first" or "stop-first", by the names of the services that are updated one replica at a time for lack of room.
+   * Update order, "start-first" or "stop-first", by service name, for the services that are updated one
+   * replica at a time for lack of capacity.
    *
    * @generated from field: map<string, string> forced_orders = 21;
    */
@@ -2530,7 +2581,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   opensWith: string;
 
   /**
-   * The data that new replicas take from earlier ones although their mounts name other paths, as after a directory was renamed.
+   * Data that new replicas inherit from earlier replicas although the mounts name different paths, as after a
+   * directory was renamed.
    *
    * @generated from field: repeated hypercore.v1.SharedData shared_data = 60;
    */
@@ -2596,21 +2648,22 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
   replicaIds: string[];
 
   /**
-   * For a global service: the node of each of these replicas.
+   * For a global service: the node of each replica in replica_ids.
    *
    * @generated from field: repeated hypercore.v1.ReplicaNode nodes = 10;
    */
   nodes: ReplicaNode[];
 
   /**
-   * Host names by workload id. Empty if the service sets or shares one.
+   * Host names by workload id. Empty if the service sets a host name itself, or shares one.
    *
    * @generated from field: map<string, string> hostnames = 11;
    */
   hostnames: { [key: string]: string };
 
   /**
-   * By workload id: the earlier versions of the replicas that a failed update has not reached. The next deployment replaces them.
+   * For replicas that a failed update did not reach: the old service definition that each still runs, by
+   * workload id. The next deployment replaces these replicas.
    *
    * @generated from field: map<string, hypercore.v1.Service> outdated = 12;
    */
@@ -2625,13 +2678,14 @@ export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 65);
 
 /**
- * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
+ * Record "app-rollout/NAME": the progress of a rollout, written by the application's controller. Not
+ * encrypted, because every node reads the record at each change.
  *
  * @generated from message hypercore.v1.AppRollout
  */
 export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   /**
-   * Key of the revision that this is about.
+   * Key of the revision that is being rolled out, or was rolled out last.
    *
    * @generated from field: string revision = 1;
    */
@@ -2662,7 +2716,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   serving: string;
 
   /**
-   * Workload ids of these replicas.
+   * Workload ids of the serving revision's replicas.
    *
    * @generated from field: repeated string serving_ids = 6;
    */
@@ -2674,7 +2728,8 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   changedAtMs: bigint;
 
   /**
-   * Replicas that were stopped so that their successors can use their data or room. They start again if the rollout fails.
+   * Replicas that were stopped so that their successors can use the same data or capacity. They are started
+   * again if the rollout fails.
    *
    * @generated from field: repeated hypercore.v1.HaltedReplica halted = 8;
    */
@@ -2688,7 +2743,8 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   completedIds: string[];
 
   /**
-   * Workload ids of replicas that were stopped when they were last seen. They do not start elsewhere if their node is lost.
+   * Workload ids of the replicas that an operator had stopped when they were last seen. These replicas are
+   * not rescheduled if their node is lost.
    *
    * @generated from field: repeated string suspended_ids = 12;
    */
@@ -2709,7 +2765,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   servingServices: string[];
 
   /**
-   * Those of them whose health check has never passed.
+   * The services in serving_services whose health check has never passed.
    *
    * @generated from field: repeated string never_healthy = 15;
    */
@@ -2730,14 +2786,16 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   drainedIds: string[];
 
   /**
-   * No port or URL leads to the application until a revision serves: a TakeOver that fails is deleted with its data.
+   * Whether the application is hidden from clients (no ports or URLs) until a revision serves. Used in a
+   * migration from Docker, because a failed migration is deleted with its data.
    *
    * @generated from field: bool is_withheld = 20;
    */
   isWithheld: boolean;
 
   /**
-   * It is also withheld while this is set. The controller clears it once that application serves; see TakeOver.opens_with.
+   * Name of another application that must serve before this one is exposed to clients. The controller then
+   * clears the field. See TakeOver.opens_with.
    *
    * @generated from field: string opens_with = 22;
    */
@@ -2766,7 +2824,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
   generation: bigint;
 
   /**
-   * Node that has its data.
+   * Id of the node that has the replica's data.
    *
    * @generated from field: string node_id = 3;
    */
@@ -2809,7 +2867,7 @@ export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
  */
 export type AppHostnames = Message<"hypercore.v1.AppHostnames"> & {
   /**
-   * By slot id; only those that do not follow from it.
+   * Host names by slot id. Only contains the names that cannot be derived from the slot id.
    *
    * @generated from field: map<string, string> names = 1;
    */
@@ -2837,7 +2895,7 @@ export type AppImages = Message<"hypercore.v1.AppImages"> & {
   versions: ImageVersion[];
 
   /**
-   * What its services had when it was last removed.
+   * The images that the services had when the application was last removed.
    *
    * @generated from field: repeated hypercore.v1.ServiceImage last_run = 2;
    */
@@ -2870,7 +2928,8 @@ export type DataImages = Message<"hypercore.v1.DataImages"> & {
   images: ServiceImage[];
 
   /**
-   * The replicas that had other images at the time of the restore: the generation of each, by workload id. A start increases it.
+   * The replicas that ran different images at the time of the restore: the generation of each, by workload
+   * id. Starting a replica increases its generation.
    *
    * @generated from field: map<string, uint64> stopped = 2;
    */
@@ -2906,21 +2965,21 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
   pulledAtMs: bigint;
 
   /**
-   * Set by Pull, until all services with this tag were deployed with it.
+   * Set by Pull. Cleared once all services with this tag have been deployed with the pulled version.
    *
    * @generated from field: bool is_pending = 4;
    */
   isPending: boolean;
 
   /**
-   * The registry's latest answer.
+   * The digest that the registry last reported for the tag.
    *
    * @generated from field: string latest_digest = 5;
    */
   latestDigest: string;
 
   /**
-   * Set by a deferred Pull, until the registry has answered a deployment.
+   * Set by a deferred Pull. Cleared once a deployment has resolved the tag at the registry.
    *
    * @generated from field: bool is_due = 6;
    */
@@ -2951,7 +3010,7 @@ export type ReplicaNode = Message<"hypercore.v1.ReplicaNode"> & {
   name: string;
 
   /**
-   * Number of the replica within its service, from 1. It stays when other nodes leave.
+   * Number of the replica within the service, from 1. The number does not change when other nodes leave.
    *
    * @generated from field: uint32 slot = 3;
    */
@@ -2982,7 +3041,8 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
-   * Returns the copies and backups that a deployment has if it gives none. The application need not exist.
+   * Returns the default number of copies and backup policy for a deployment that specifies none. The
+   * application need not exist.
    *
    * @generated from rpc hypercore.v1.AppService.GetProtection
    */
@@ -3012,7 +3072,8 @@ export const AppService: GenService<{
     output: typeof InventorySchema;
   },
   /**
-   * Keeps tokens from the paths that root is about to allow an application, which need not exist. Only for root on the called node.
+   * Reserves host paths that root is about to grant to an application, so that API tokens cannot mount them.
+   * The application need not exist. Only for root on the called node.
    *
    * @generated from rpc hypercore.v1.AppService.ReservePaths
    */
@@ -3022,8 +3083,9 @@ export const AppService: GenService<{
     output: typeof ReservePathsResponseSchema;
   },
   /**
-   * Records that the client is about to fill volumes, after deleting what an interrupted one has left of them. Sends one message, and
-   * keeps other clients from copying until the call ends. Deploy completes the copies.
+   * Records that the client is about to seed volumes with data, and deletes what an interrupted attempt has
+   * left of these volumes. Sends one message, and locks out other clients until the call ends. Deploy then
+   * marks the seeding as complete.
    *
    * @generated from rpc hypercore.v1.AppService.BeginCopy
    */
@@ -3033,7 +3095,8 @@ export const AppService: GenService<{
     output: typeof BeginCopyResponseSchema;
   },
   /**
-   * Deletes the copies, unless Deploy has completed them or another client has begun them again.
+   * Deletes the volumes of a BeginCopy, unless Deploy has completed the seeding or another client has begun
+   * it again.
    *
    * @generated from rpc hypercore.v1.AppService.CancelCopy
    */
@@ -3043,7 +3106,8 @@ export const AppService: GenService<{
     output: typeof CancelCopyResponseSchema;
   },
   /**
-   * Notes that the data of a removed application goes on outside the cluster. It cannot be deployed while one of these volumes exists.
+   * Marks the volumes of a removed application as outdated, because the data is now used outside the cluster.
+   * The application cannot be deployed while one of these volumes exists.
    *
    * @generated from rpc hypercore.v1.AppService.MarkOutdated
    */
@@ -3053,8 +3117,8 @@ export const AppService: GenService<{
     output: typeof MarkOutdatedResponseSchema;
   },
   /**
-   * Waits until each volume of an application that is to be mirrored has a second copy in sync, and the live nodes with copies have
-   * the images, or until that has failed.
+   * Waits until each of an application's volumes that should be mirrored has a second copy in sync, and the
+   * live nodes with copies have the images. Also returns if either has failed.
    *
    * @generated from rpc hypercore.v1.AppService.AwaitCopies
    */
@@ -3104,8 +3168,9 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
-   * Gives mounts the new targets of their symbolic links, in the stored revisions and at the next start of their replicas. These keep
-   * their containers, and must be on the called node. Only for root on that node.
+   * Updates mounts whose source is a symbolic link that now points elsewhere. Changes the stored revisions,
+   * and takes effect at the next start of each replica. The replicas keep their containers, and must be on
+   * the called node. Only for root on that node.
    *
    * @generated from rpc hypercore.v1.AppService.ChangeSources
    */
@@ -3125,7 +3190,8 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
-   * Ends the processes of services, each before its dependencies. Their replicas keep their files, and stay stopped until Start or Deploy.
+   * Stops services, each before the services that it depends on. The replicas keep their files, and stay
+   * stopped until Start or Deploy.
    *
    * @generated from rpc hypercore.v1.AppService.Stop
    */
@@ -3175,7 +3241,8 @@ export const AppService: GenService<{
     output: typeof ListAppsResponseSchema;
   },
   /**
-   * Downloads the current version of an image tag, which the application's next deployment uses. It need not exist yet.
+   * Pulls the current version of an image tag for the application's next deployment. The application need not
+   * exist yet.
    *
    * @generated from rpc hypercore.v1.AppService.Pull
    */
@@ -3185,7 +3252,7 @@ export const AppService: GenService<{
     output: typeof PulledImageSchema;
   },
   /**
-   * Returns the images that were built for an application. It need not exist.
+   * Returns the images that were built for an application. The application need not exist.
    *
    * @generated from rpc hypercore.v1.AppService.ListBuilds
    */
@@ -3195,7 +3262,7 @@ export const AppService: GenService<{
     output: typeof ListBuildsResponseSchema;
   },
   /**
-   * Returns the images that the services of an application run, or ran until its removal.
+   * Returns the images that an application's services run, or last ran before the application was removed.
    *
    * @generated from rpc hypercore.v1.AppService.ListServiceImages
    */
@@ -3225,8 +3292,9 @@ export const AppService: GenService<{
     output: typeof ListAppBackupsResponseSchema;
   },
   /**
-   * Puts the volumes of an application back to a restore point, also if it is down. Creates deleted volumes again, and then replaces the
-   * data of all the others or of none. The replaced data is kept in new volumes.
+   * Restores an application's volumes to a restore point, even if the application is down. First recreates
+   * deleted volumes, and then replaces the data of either all other volumes or none. The replaced data is
+   * kept in new volumes.
    *
    * @generated from rpc hypercore.v1.AppService.Restore
    */
@@ -3236,7 +3304,7 @@ export const AppService: GenService<{
     output: typeof RestoreAppResponseSchema;
   },
   /**
-   * Ends the announcements that volumes of an application were restored.
+   * Dismisses the notices that volumes of an application were restored from a backup.
    *
    * @generated from rpc hypercore.v1.AppService.Acknowledge
    */

@@ -17,7 +17,7 @@ export const file_hypercore_v1_audit: GenFile = /*@__PURE__*/
  */
 export type ReadAuditRequest = Message<"hypercore.v1.ReadAuditRequest"> & {
   /**
-   * Name or id of the only node; empty means all.
+   * Name or id of the node whose entries to read; empty for all nodes.
    *
    * @generated from field: string node = 1;
    */
@@ -86,14 +86,15 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   atMs: bigint;
 
   /**
-   * Name of the node that recorded it.
+   * Name of the node that recorded the entry.
    *
    * @generated from field: string node = 2;
    */
   node: string;
 
   /**
-   * Name of the client; "node/" and an id for the own work of a node; "-" for refused tokens and trims.
+   * Name of the client; "node/ID" for actions that a node took by itself; "-" for rejected tokens and for
+   * trimming of the log.
    *
    * @generated from field: string who = 3;
    */
@@ -133,14 +134,15 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   result: string;
 
   /**
-   * Number of equal calls.
+   * Number of identical calls that this entry stands for.
    *
    * @generated from field: uint32 count = 9;
    */
   count: number;
 
   /**
-   * Proof that the node gave the command: time (milliseconds since the epoch), generation of the workload, and its signature. See docs/reference/proofs.md.
+   * Proof that the node gave the command: the time (milliseconds since the epoch), the workload's generation,
+   * and the node's signature. See docs/reference/proofs.md.
    *
    * @generated from field: string signed = 10;
    */
@@ -155,13 +157,14 @@ export const AuditEntrySchema: GenMessage<AuditEntry> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_audit, 2);
 
 /**
- * Records of who did what, kept by each node for the calls that it has answered.
+ * The audit log. Each node records who made the calls that the node has answered.
  *
  * @generated from service hypercore.v1.AuditService
  */
 export const AuditService: GenService<{
   /**
-   * The newest entries of all nodes, the oldest first. Nodes ask each other for their own entries.
+   * Returns the newest entries of all nodes, sorted oldest first. The called node collects the entries from
+   * the other nodes.
    *
    * @generated from rpc hypercore.v1.AuditService.Read
    */

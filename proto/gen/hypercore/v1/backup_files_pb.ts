@@ -45,7 +45,7 @@ export type BackupFilesRequest = Message<"hypercore.v1.BackupFilesRequest"> & {
   offsite: boolean;
 
   /**
-   * For Read: name of the file or folder in the archive; the last part of the path by default.
+   * For Read: name of the file or directory in the archive; the last component of the path by default.
    *
    * @generated from field: string name = 5;
    */
@@ -76,7 +76,7 @@ export type SelectedBackup = Message<"hypercore.v1.SelectedBackup"> & {
   atMs: bigint;
 
   /**
-   * Name of the node that stores it; empty for an offsite backup.
+   * Name of the node that stores the backup; empty for an offsite backup.
    *
    * @generated from field: string node = 3;
    */
@@ -202,7 +202,7 @@ export const ReadBackupFilesResponseSchema: GenMessage<ReadBackupFilesResponse> 
  */
 export const BackupFileService: GenService<{
   /**
-   * Lists the entries of a folder, or one file.
+   * Lists the entries of a directory, or one file.
    *
    * @generated from rpc hypercore.v1.BackupFileService.List
    */
@@ -212,7 +212,8 @@ export const BackupFileService: GenService<{
     output: typeof ListBackupFilesResponseSchema;
   },
   /**
-   * Returns a tar archive of a file, or of a folder with its files, folders and symbolic links.
+   * Returns a tar archive of a file, or of a directory with all files, subdirectories and symbolic links in
+   * it.
    *
    * @generated from rpc hypercore.v1.BackupFileService.Read
    */

@@ -43,21 +43,21 @@ export const CreateBackupRequestSchema: GenMessage<CreateBackupRequest> = /*@__P
  */
 export type CreateBackupResponse = Message<"hypercore.v1.CreateBackupResponse"> & {
   /**
-   * Time as of which the backup is consistent.
+   * Point in time that the backup captures, in milliseconds since the epoch.
    *
    * @generated from field: int64 at_ms = 1;
    */
   atMs: bigint;
 
   /**
-   * Names of the nodes that store it.
+   * Names of the nodes that store the backup.
    *
    * @generated from field: repeated string nodes = 2;
    */
   nodes: string[];
 
   /**
-   * What it may lack.
+   * Warnings about data that may be missing from the backup.
    *
    * @generated from field: repeated string warnings = 3;
    */
@@ -76,7 +76,7 @@ export const CreateBackupResponseSchema: GenMessage<CreateBackupResponse> = /*@_
  */
 export type RestoreBackupRequest = Message<"hypercore.v1.RestoreBackupRequest"> & {
   /**
-   * Name or id.
+   * Name or id of the volume.
    *
    * @generated from field: string volume = 1;
    */
@@ -97,7 +97,7 @@ export type RestoreBackupRequest = Message<"hypercore.v1.RestoreBackupRequest"> 
   newName: string;
 
   /**
-   * Name or id of the node that gets the new volume; the called one by default.
+   * Name or id of the node that gets the new volume; the called node by default.
    *
    * @generated from field: string node = 4;
    */
@@ -116,7 +116,7 @@ export const RestoreBackupRequestSchema: GenMessage<RestoreBackupRequest> = /*@_
  */
 export type RestoreBackupResponse = Message<"hypercore.v1.RestoreBackupResponse"> & {
   /**
-   * The new volume, and its node.
+   * Names of the new volume and of its node.
    *
    * @generated from field: string volume = 1;
    */
@@ -147,7 +147,7 @@ export const RestoreBackupResponseSchema: GenMessage<RestoreBackupResponse> = /*
  */
 export type RemoveBackupsRequest = Message<"hypercore.v1.RemoveBackupsRequest"> & {
   /**
-   * Name or id.
+   * Name or id of the volume.
    *
    * @generated from field: string volume = 1;
    */
@@ -200,21 +200,24 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
   prunedAtMs: bigint;
 
   /**
-   * Backups that cannot be restored, because the repository has lost some of their data. A later backup can bring that back.
+   * Backups that cannot be restored, because the repository has lost some of their data. A later backup can
+   * make them usable again by storing the same data.
    *
    * @generated from field: repeated hypercore.v1.Backup lost = 4;
    */
   lost: Backup[];
 
   /**
-   * Belongs to one node: a mirror does not copy it. Absent if the repository has no catalog.
+   * Scrub state on this node. It is not copied when the repository is mirrored to another node. Absent if the
+   * repository has no catalog.
    *
    * @generated from field: hypercore.v1.Reading reading = 5;
    */
   reading?: Reading | undefined;
 
   /**
-   * By the keys in Backup.context. Most backups have the same context as the backup before, so each is stored only once.
+   * The contexts that Backup.context refers to, by key. Most backups have the same context as the previous
+   * backup, so each context is stored only once.
    *
    * @generated from field: map<string, hypercore.v1.BackupContext> contexts = 6;
    */
@@ -229,13 +232,14 @@ export const BackupCatalogSchema: GenMessage<BackupCatalog> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 6);
 
 /**
- * How far a node has read a repository back, and what it has found.
+ * Progress and results of a node's scrub of a repository. A scrub reads the files back to detect corruption.
  *
  * @generated from message hypercore.v1.Reading
  */
 export type Reading = Message<"hypercore.v1.Reading"> & {
   /**
-   * The part that was read last, and when; at first zero, and the time of the catalog's creation.
+   * The part of the repository that was scrubbed last, and when. Initially zero, and the time at which the
+   * catalog was created.
    *
    * @generated from field: uint32 read_part = 1;
    */
@@ -247,14 +251,14 @@ export type Reading = Message<"hypercore.v1.Reading"> & {
   readAtMs: bigint;
 
   /**
-   * Names of the files whose content is wrong.
+   * Names of the files whose content is corrupt.
    *
    * @generated from field: repeated string damaged = 3;
    */
   damaged: string[];
 
   /**
-   * Names of the files that have had an I/O error, which may pass.
+   * Names of the files that could not be read because of an I/O error, which may be temporary.
    *
    * @generated from field: repeated string unreadable = 4;
    */
@@ -280,14 +284,14 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   snapshot: string;
 
   /**
-   * Time as of which it is consistent.
+   * Point in time that the backup captures, in milliseconds since the epoch.
    *
    * @generated from field: int64 at_ms = 2;
    */
   atMs: bigint;
 
   /**
-   * Last workload that mounted the volume, and the path there.
+   * The last workload that mounted the volume, and the mount's path in that workload.
    *
    * @generated from field: string workload = 3;
    */
@@ -299,14 +303,15 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   target: string;
 
   /**
-   * Ids of all volumes of this restore point. Their backups have the same time.
+   * Ids of all volumes in this backup's restore point. The backups of these volumes have the same time.
    *
    * @generated from field: repeated string volumes = 5;
    */
   volumes: string[];
 
   /**
-   * Identifies the mount that had the files. The next backup skips files by their timestamps only if it has the same.
+   * Identifies the mount from which the files were read. The next backup skips files with unchanged
+   * timestamps only if it reads from the same mount.
    *
    * @generated from field: string mount = 6;
    */
@@ -361,14 +366,15 @@ export type BackupApplication = Message<"hypercore.v1.BackupApplication"> & {
   name: string;
 
   /**
-   * The images that had last run on the data, for all services. A service without volumes can migrate a database too.
+   * The images that all services of the application last ran. Services without volumes are included, because
+   * they can migrate a database schema too.
    *
    * @generated from field: repeated hypercore.v1.ServiceImage images = 2;
    */
   images: ServiceImage[];
 
   /**
-   * The volumes that a complete restore point of the application needed at that time.
+   * Ids of the volumes that a complete restore point of the application needed at the time of the backup.
    *
    * @generated from field: repeated string volume_ids = 3;
    */
@@ -411,7 +417,7 @@ export type ListCatalogsResponse = Message<"hypercore.v1.ListCatalogsResponse"> 
   catalogs: BackupCatalog[];
 
   /**
-   * The callee's clock.
+   * Current time on the called node, in milliseconds since the epoch.
    *
    * @generated from field: int64 clock_ms = 2;
    */
@@ -435,28 +441,29 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
   repository: string;
 
   /**
-   * Replaces the backup with the same snapshot. Otherwise that snapshot must exist.
+   * The backup to add. It replaces any catalog entry with the same snapshot id. If there is no such entry,
+   * the snapshot must exist in the repository.
    *
    * @generated from field: hypercore.v1.Backup added = 2;
    */
   added?: Backup | undefined;
 
   /**
-   * Ids of snapshots.
+   * Snapshot ids of the backups to remove.
    *
    * @generated from field: repeated string removed = 3;
    */
   removed: string[];
 
   /**
-   * Replaces the time if it is not zero.
+   * New value for BackupCatalog.pruned_at_ms; zero for no change.
    *
    * @generated from field: int64 pruned_at_ms = 4;
    */
   prunedAtMs: bigint;
 
   /**
-   * Ids of the snapshots whose backups count as lost from now on, and of those that do not.
+   * Snapshot ids of the backups to mark as lost, and of the backups to mark as usable again.
    *
    * @generated from field: repeated string lost = 5;
    */
@@ -468,7 +475,7 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
   healed: string[];
 
   /**
-   * Makes all files due to be read back, after a failure that damage would explain.
+   * Marks all files as due for a scrub. Set after a failure that corruption would explain.
    *
    * @generated from field: bool is_suspect = 7;
    */
@@ -516,7 +523,7 @@ export type ReadBackRequest = Message<"hypercore.v1.ReadBackRequest"> & {
   repository: string;
 
   /**
-   * Reads all files, even if none is due.
+   * Scrubs all files, even those that are not due for a check.
    *
    * @generated from field: bool is_full = 2;
    */
@@ -637,7 +644,7 @@ export type ReadFileRequest = Message<"hypercore.v1.ReadFileRequest"> & {
   offset: bigint;
 
   /**
-   * Number of bytes; zero for all until the end.
+   * Number of bytes to read; zero reads to the end.
    *
    * @generated from field: uint64 length = 4;
    */
@@ -809,7 +816,7 @@ export const RemoveRepositoryResponseSchema: GenMessage<RemoveRepositoryResponse
   messageDesc(file_hypercore_v1_backup, 29);
 
 /**
- * Value of the sealed record backup-key/VOLUME_ID.
+ * Value of the encrypted record backup-key/VOLUME_ID.
  *
  * @generated from message hypercore.v1.BackupKey
  */
@@ -830,7 +837,7 @@ export const BackupKeySchema: GenMessage<BackupKey> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 30);
 
 /**
- * Value of the record backup/VOLUME_ID@NODE_ID: the node stores backups of the volume.
+ * Value of the record backup/VOLUME_ID@NODE_ID, which says that this node stores backups of this volume.
  *
  * @generated from message hypercore.v1.BackupPlace
  */
@@ -841,7 +848,7 @@ export type BackupPlace = Message<"hypercore.v1.BackupPlace"> & {
   nodeName: string;
 
   /**
-   * Absent if none is known.
+   * Known damage to the backups on this node; absent if there is none.
    *
    * @generated from field: hypercore.v1.BackupDamage damage = 2;
    */
@@ -874,14 +881,14 @@ export type BackupDamage = Message<"hypercore.v1.BackupDamage"> & {
   isNewestLost: boolean;
 
   /**
-   * Time at which that number has last grown.
+   * When the number of lost backups last increased, in milliseconds since the epoch.
    *
    * @generated from field: int64 found_at_ms = 3;
    */
   foundAtMs: bigint;
 
   /**
-   * Why the last check or repair has failed; empty if it has not.
+   * Why the last check or repair failed; empty if it succeeded.
    *
    * @generated from field: string problem = 4;
    */
@@ -953,7 +960,7 @@ export const RepositoryService: GenService<{
     output: typeof ListCatalogsResponseSchema;
   },
   /**
-   * Adds a complete backup to the catalog and removes others from it, with their snapshots.
+   * Adds a complete backup to the catalog, and removes old backups together with their restic snapshots.
    *
    * @generated from rpc hypercore.v1.RepositoryService.ChangeCatalog
    */
@@ -963,7 +970,8 @@ export const RepositoryService: GenService<{
     output: typeof ChangeCatalogResponseSchema;
   },
   /**
-   * Verifies the files that are due on the callee's disk, and notes the result in the catalog.
+   * Scrubs a repository: verifies the files that are due for a check on the callee's disk, and records the
+   * result in the catalog.
    *
    * @generated from rpc hypercore.v1.RepositoryService.ReadBack
    */
@@ -989,7 +997,7 @@ export const RepositoryService: GenService<{
     output: typeof ReadFileResponseSchema;
   },
   /**
-   * The first message names the file; it exists once all its bytes have arrived.
+   * Uploads a file. The first message names the file, which appears only once all bytes have arrived.
    *
    * @generated from rpc hypercore.v1.RepositoryService.WriteFile
    */
@@ -1007,7 +1015,7 @@ export const RepositoryService: GenService<{
     output: typeof RemoveFileResponseSchema;
   },
   /**
-   * Makes the callee's repository equal to that of another node.
+   * Makes the callee's repository an exact copy of another node's repository.
    *
    * @generated from rpc hypercore.v1.RepositoryService.Mirror
    */

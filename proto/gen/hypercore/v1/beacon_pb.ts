@@ -31,7 +31,7 @@ export type AttestRequest = Message<"hypercore.v1.AttestRequest"> & {
   type: string;
 
   /**
-   * Id or name, for WORKLOAD.
+   * Id or name of the workload, for the type WORKLOAD.
    *
    * @generated from field: string workload = 3;
    */
@@ -70,7 +70,7 @@ export type AttestResponse = Message<"hypercore.v1.AttestResponse"> & {
   verified: boolean;
 
   /**
-   * Reason if it is not verified.
+   * Why verification failed; empty if it succeeded.
    *
    * @generated from field: string reason = 5;
    */
@@ -89,7 +89,7 @@ export type AttestResponse = Message<"hypercore.v1.AttestResponse"> & {
   signature: Uint8Array;
 
   /**
-   * Key of the signature: the one that this node has pinned.
+   * The public key that the called node has pinned for the attesting node, and used to verify the signature.
    *
    * @generated from field: bytes public_key = 8;
    */
@@ -103,7 +103,8 @@ export type AttestResponse = Message<"hypercore.v1.AttestResponse"> & {
   latencyMs: number;
 
   /**
-   * Difference between the statement and this node's data about the node; empty if there is nothing to compare.
+   * How the statement differs from what the called node knows about the attesting node; empty if there is
+   * nothing to compare.
    *
    * @generated from field: string remark = 10;
    */
@@ -183,14 +184,14 @@ export type BeaconView = Message<"hypercore.v1.BeaconView"> & {
   isSelf: boolean;
 
   /**
-   * True if its state is signed by its key.
+   * True if the node's published state is signed by the node's own key.
    *
    * @generated from field: bool verified = 4;
    */
   verified: boolean;
 
   /**
-   * Measured between this node and the other; absent if unknown.
+   * Latency, jitter and packet loss between the called node and this beacon's node; absent if unknown.
    *
    * @generated from field: optional double latency_ms = 5;
    */
@@ -224,7 +225,8 @@ export type BeaconView = Message<"hypercore.v1.BeaconView"> & {
   reputation?: number | undefined;
 
   /**
-   * Part of the reputation from this node's own observations, 0 to 1, and their weight.
+   * The part of the reputation that comes from the called node's own observations (0 to 1), and the weight of
+   * these observations.
    *
    * @generated from field: optional double own_score = 11;
    */
@@ -263,7 +265,8 @@ export const BeaconViewSchema: GenMessage<BeaconView> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_beacon, 4);
 
 /**
- * Measurements of nodes, and statements that they sign on request. Implemented in agent/trust/beacon/beacon_service.ts.
+ * Beacons (signed measurements of nodes), and statements that nodes sign on request. Implemented in
+ * agent/trust/beacon/beacon_service.ts.
  *
  * @generated from service hypercore.v1.BeaconService
  */
@@ -279,7 +282,7 @@ export const BeaconService: GenService<{
     output: typeof AttestResponseSchema;
   },
   /**
-   * Beacons of all nodes, with this node's assessment.
+   * Returns the beacons of all nodes, with this node's assessment of each.
    *
    * @generated from rpc hypercore.v1.BeaconService.List
    */

@@ -29,7 +29,8 @@ export type FindBlobsRequest = Message<"hypercore.v1.FindBlobsRequest"> & {
   digests: string[];
 
   /**
-   * Whether the caller now downloads the image, so that later ones can take it from there.
+   * Whether the caller is starting to download the image, so that nodes that ask later can fetch it from the
+   * caller.
    *
    * @generated from field: bool starting = 3;
    */
@@ -48,7 +49,7 @@ export const FindBlobsRequestSchema: GenMessage<FindBlobsRequest> = /*@__PURE__*
  */
 export type FindBlobsResponse = Message<"hypercore.v1.FindBlobsResponse"> & {
   /**
-   * Those that the callee has completely.
+   * Digests of the requested blobs that the callee has in full.
    *
    * @generated from field: repeated string digests = 1;
    */
@@ -100,13 +101,14 @@ export const ReadBlobRequestSchema: GenMessage<ReadBlobRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_blob, 2);
 
 /**
- * Sent once.
+ * The only message in the stream of BlobService.Read.
  *
  * @generated from message hypercore.v1.ReadBlobResponse
  */
 export type ReadBlobResponse = Message<"hypercore.v1.ReadBlobResponse"> & {
   /**
-   * The rest of a small blob; otherwise what the caller needs to open the stream: its ticket, and the callee's certificate, PEM.
+   * For a small blob, `data` has the bytes from the requested offset. Otherwise the caller opens a byte
+   * stream with `ticket` and the callee's PEM `certificate`.
    *
    * @generated from field: bytes data = 1;
    */
@@ -131,13 +133,14 @@ export const ReadBlobResponseSchema: GenMessage<ReadBlobResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_blob, 3);
 
 /**
- * Blobs of images, which nodes take from each other. Implemented in agent/storage/images/blob_service.ts.
+ * Lets nodes download image blobs from each other. Implemented in agent/storage/images/blob_service.ts.
  *
  * @generated from service hypercore.v1.BlobService
  */
 export const BlobService: GenService<{
   /**
-   * Says which blobs of an image the callee has, and which nodes asked it for the image before the caller.
+   * Returns which blobs of an image the callee has, and which nodes asked the callee for this image before
+   * the caller did.
    *
    * @generated from rpc hypercore.v1.BlobService.Find
    */
@@ -147,8 +150,8 @@ export const BlobService: GenService<{
     output: typeof FindBlobsResponseSchema;
   },
   /**
-   * Sends a blob that the callee has or is downloading: a small one in the response, others by a byte stream between the nodes
-   * that the caller opens. Refused with NOT_FOUND if it has neither.
+   * Sends a blob that the callee has or is downloading, and fails with NOT_FOUND for any other blob. A small
+   * blob is sent in the response. For a larger blob, the caller opens a byte stream to the callee.
    *
    * @generated from rpc hypercore.v1.BlobService.Read
    */

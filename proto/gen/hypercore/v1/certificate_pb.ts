@@ -34,7 +34,8 @@ export const GetHttpsOfferRequestSchema: GenMessage<GetHttpsOfferRequest> = /*@_
  */
 export type HttpsOffer = Message<"hypercore.v1.HttpsOffer"> & {
   /**
-   * The domains that are new, and would have no HTTPS. Empty if the cluster has an authority or a certificate of the operator.
+   * The new domains that would have no HTTPS. Empty if the cluster has a certificate authority, or a
+   * certificate that the operator provided.
    *
    * @generated from field: repeated string domains = 1;
    */
@@ -88,7 +89,7 @@ export const ListCertificatesResponseSchema: GenMessage<ListCertificatesResponse
   messageDesc(file_hypercore_v1_certificate, 3);
 
 /**
- * A domain of a workload, or one whose certificate has not expired.
+ * Certificate status of a domain that a workload uses, or whose certificate has not expired yet.
  *
  * @generated from message hypercore.v1.DomainStatus
  */
@@ -106,7 +107,7 @@ export type DomainStatus = Message<"hypercore.v1.DomainStatus"> & {
   issuer: string;
 
   /**
-   * Times in milliseconds since the epoch; zero without a certificate.
+   * Validity period of the certificate, in milliseconds since the epoch; zero without a certificate.
    *
    * @generated from field: int64 not_before_ms = 3;
    */
@@ -118,14 +119,14 @@ export type DomainStatus = Message<"hypercore.v1.DomainStatus"> & {
   notAfterMs: bigint;
 
   /**
-   * When it is renewed.
+   * When the certificate will be renewed, in milliseconds since the epoch.
    *
    * @generated from field: int64 renews_at_ms = 5;
    */
   renewsAtMs: bigint;
 
   /**
-   * Why the last order failed, or what prevents one; empty if nothing does.
+   * Why the last certificate order failed, or what prevents an order; empty if there is no problem.
    *
    * @generated from field: string problem = 6;
    */
@@ -139,7 +140,7 @@ export type DomainStatus = Message<"hypercore.v1.DomainStatus"> & {
   nextAttemptMs: bigint;
 
   /**
-   * Whether a workload has this domain. The certificates of others are not renewed.
+   * Whether a workload uses this domain. Certificates of unused domains are not renewed.
    *
    * @generated from field: bool used = 8;
    */
@@ -208,7 +209,8 @@ export type ReplaceAccountKeyResponse = Message<"hypercore.v1.ReplaceAccountKeyR
   account: string;
 
   /**
-   * Why the authority refused the old key, so that the account is a new one; empty if it accepted it.
+   * Why the authority rejected the old key, in which case a new account was created. Empty if the old key was
+   * accepted.
    *
    * @generated from field: string refusal = 2;
    */
@@ -258,7 +260,7 @@ export const ConfirmRecordResponseSchema: GenMessage<ConfirmRecordResponse> = /*
   messageDesc(file_hypercore_v1_certificate, 10);
 
 /**
- * Sealed value of the record domain-certificate/NAME.
+ * Value of the encrypted record domain-certificate/NAME.
  *
  * @generated from message hypercore.v1.DomainCertificateRecord
  */
@@ -271,7 +273,7 @@ export type DomainCertificateRecord = Message<"hypercore.v1.DomainCertificateRec
   chain: string;
 
   /**
-   * PKCS#8 in DER.
+   * Private key of the certificate, PKCS#8 in DER.
    *
    * @generated from field: bytes key = 2;
    */
@@ -286,8 +288,8 @@ export const DomainCertificateRecordSchema: GenMessage<DomainCertificateRecord> 
   messageDesc(file_hypercore_v1_certificate, 11);
 
 /**
- * Sealed value of the record certificate-order/NAME: an order that is not complete.
- * Also of certificate-request/NAME, which only has requested_ms: a client wants a new certificate.
+ * Value of the encrypted record certificate-order/NAME: an unfinished certificate order. Also the value of
+ * certificate-request/NAME, which says that a client wants a new certificate, and sets only requested_ms.
  *
  * @generated from message hypercore.v1.CertificateOrderRecord
  */
@@ -300,7 +302,7 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   account: string;
 
   /**
-   * Empty if the next attempt needs a new order.
+   * URL of the ACME order; empty if the next attempt needs a new order.
    *
    * @generated from field: string url = 2;
    */
@@ -333,21 +335,21 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   failureKind: string;
 
   /**
-   * Why the last attempt failed, or what prevents one.
+   * Why the last attempt failed, or what prevents an attempt.
    *
    * @generated from field: string problem = 7;
    */
   problem: string;
 
   /**
-   * Times in milliseconds since the epoch.
+   * Time of the next attempt, in milliseconds since the epoch.
    *
    * @generated from field: int64 next_attempt_ms = 8;
    */
   nextAttemptMs: bigint;
 
   /**
-   * When a client has requested a new certificate; zero if none has.
+   * When a client requested a new certificate, in milliseconds since the epoch; zero if none did.
    *
    * @generated from field: int64 requested_ms = 9;
    */
@@ -362,7 +364,7 @@ export const CertificateOrderRecordSchema: GenMessage<CertificateOrderRecord> = 
   messageDesc(file_hypercore_v1_certificate, 12);
 
 /**
- * Sealed value of the record acme-account/ID.
+ * Value of the encrypted record acme-account/ID.
  *
  * @generated from message hypercore.v1.AcmeAccountRecord
  */
@@ -375,7 +377,7 @@ export type AcmeAccountRecord = Message<"hypercore.v1.AcmeAccountRecord"> & {
   directory: string;
 
   /**
-   * PKCS#8 in DER.
+   * Private key of the account, PKCS#8 in DER.
    *
    * @generated from field: bytes key = 2;
    */
@@ -387,7 +389,7 @@ export type AcmeAccountRecord = Message<"hypercore.v1.AcmeAccountRecord"> & {
   url: string;
 
   /**
-   * No orders until then, because of a rate limit; milliseconds since the epoch.
+   * No certificates are ordered until this time because of a rate limit, in milliseconds since the epoch.
    *
    * @generated from field: int64 paused_until_ms = 4;
    */
@@ -416,7 +418,7 @@ export const CertificateService: GenService<{
     output: typeof ListCertificatesResponseSchema;
   },
   /**
-   * Orders the certificate of a domain now, also if it is not due or the last attempt has failed.
+   * Orders a domain's certificate now, even if renewal is not due or the last attempt has failed.
    *
    * @generated from rpc hypercore.v1.CertificateService.Renew
    */
@@ -426,7 +428,7 @@ export const CertificateService: GenService<{
     output: typeof RenewCertificateResponseSchema;
   },
   /**
-   * Replaces the key of the cluster's account with the certificate authority of the called node.
+   * Replaces the key of the cluster's ACME account at the certificate authority that the called node uses.
    *
    * @generated from rpc hypercore.v1.CertificateService.ReplaceKey
    */
@@ -436,7 +438,8 @@ export const CertificateService: GenService<{
     output: typeof ReplaceAccountKeyResponseSchema;
   },
   /**
-   * Tells a client that is about to deploy domains whether it should offer to set a certificate authority.
+   * Tells a client that is about to deploy domains whether to offer the user to configure a certificate
+   * authority.
    *
    * @generated from rpc hypercore.v1.CertificateService.GetOffer
    */
@@ -449,13 +452,15 @@ export const CertificateService: GenService<{
   serviceDesc(file_hypercore_v1_certificate, 0);
 
 /**
- * Offered by nodes to each other. Implemented in agent/network/certificates/proxy_certificates.ts.
+ * Calls between nodes during a certificate order. Implemented in
+ * agent/network/certificates/proxy_certificates.ts.
  *
  * @generated from service hypercore.v1.CertificateOrderService
  */
 export const CertificateOrderService: GenService<{
   /**
-   * Resolves once the callee has this revision of a record, or a later one, and its proxy uses it.
+   * Returns once the callee has the given revision of a record, or a later one, and the callee's proxy uses
+   * it.
    *
    * @generated from rpc hypercore.v1.CertificateOrderService.Confirm
    */

@@ -98,28 +98,29 @@ export type Member = Message<"hypercore.v1.Member"> & {
   isSelf: boolean;
 
   /**
-   * True if its state is signed by the key that its id is derived from.
+   * True if the member's state is signed by the key from which the member's id is derived.
    *
    * @generated from field: bool verified = 12;
    */
   verified: boolean;
 
   /**
-   * Path from the answering node, by its last probe; absent for that node, and for members without a tunnel.
+   * Result of the responding node's last tunnel probe to this member. Absent for the responding node itself,
+   * and for members without a tunnel.
    *
    * @generated from field: hypercore.v1.TunnelPath tunnel = 14;
    */
   tunnel?: TunnelPath | undefined;
 
   /**
-   * The node's part in ingress: one item for each of its floating addresses, and one for its ingress command.
+   * The member's ingress roles: one item for each floating address, and one for the ingress command.
    *
    * @generated from field: repeated hypercore.v1.EntryRole entry = 15;
    */
   entry: EntryRole[];
 
   /**
-   * The parts of it that fail their probes: "disk", "runtime", "proxy" or "network".
+   * The member's components that fail their health probes: "disk", "runtime", "proxy" or "network".
    *
    * @generated from field: repeated string conditions = 16;
    */
@@ -138,21 +139,21 @@ export const MemberSchema: GenMessage<Member> = /*@__PURE__*/
  */
 export type EntryRole = Message<"hypercore.v1.EntryRole"> & {
   /**
-   * A floating address, or "command".
+   * A floating address, or "command" for the ingress command.
    *
    * @generated from field: string subject = 1;
    */
   subject: string;
 
   /**
-   * True if the member holds the address, or runs the program.
+   * True if the member currently has the floating address, or runs the ingress command.
    *
    * @generated from field: bool is_holder = 2;
    */
   isHolder: boolean;
 
   /**
-   * Why it cannot; empty if it can.
+   * Why the member cannot take this ingress role; empty if it can.
    *
    * @generated from field: string problem = 3;
    */
@@ -183,14 +184,14 @@ export type MembersResponse = Message<"hypercore.v1.MembersResponse"> & {
   encrypted: boolean;
 
   /**
-   * Why the answering node's end of the tunnel does not work; empty if it does.
+   * Why the tunnel does not work on the responding node; empty if it works.
    *
    * @generated from field: string tunnel_failure = 3;
    */
   tunnelFailure: string;
 
   /**
-   * Path of the answering node's entry command; empty if it has none.
+   * Path of the responding node's ingress command; empty if none is configured.
    *
    * @generated from field: string entry_command = 4;
    */
@@ -542,7 +543,7 @@ export type CreateJoinTokenRequest = Message<"hypercore.v1.CreateJoinTokenReques
   ttlMs: bigint;
 
   /**
-   * Number of nodes that can join with it.
+   * Number of nodes that can join with the token.
    *
    * @generated from field: uint32 uses = 2;
    */
@@ -566,7 +567,7 @@ export type CreateJoinTokenResponse = Message<"hypercore.v1.CreateJoinTokenRespo
   id: string;
 
   /**
-   * Before the "@" of an address to join.
+   * The secret token. A new node joins with "TOKEN@ADDRESS".
    *
    * @generated from field: string token = 2;
    */
@@ -580,7 +581,8 @@ export type CreateJoinTokenResponse = Message<"hypercore.v1.CreateJoinTokenRespo
   address: string;
 
   /**
-   * What a new node should try, in this order. Several only while this node is alone, and does not know at which one others reach it.
+   * The addresses that a new node should try, in order. There are several only while this node is alone, and
+   * does not know yet at which address others reach it.
    *
    * @generated from field: repeated string addresses = 4;
    */
@@ -639,7 +641,7 @@ export type JoinToken = Message<"hypercore.v1.JoinToken"> & {
   uses: number;
 
   /**
-   * Ids of the nodes that have joined with it.
+   * Ids of the nodes that have joined with the token.
    *
    * @generated from field: repeated string used_by = 3;
    */
@@ -693,7 +695,7 @@ export const RemoveJoinTokenResponseSchema: GenMessage<RemoveJoinTokenResponse> 
  */
 export type RevokeRequest = Message<"hypercore.v1.RevokeRequest"> & {
   /**
-   * Name or id.
+   * Name or id of the node to revoke.
    *
    * @generated from field: string node = 1;
    */
@@ -724,14 +726,15 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
   missing: string[];
 
   /**
-   * The secrets that the node could read.
+   * The secrets that the revoked node was able to read.
    *
    * @generated from field: repeated hypercore.v1.ExposedSecret exposed = 3;
    */
   exposed: ExposedSecret[];
 
   /**
-   * Members that the node enrolled or that joined with a token created on it, and those that no known node enrolled.
+   * Members whose enrolment is now suspect: the revoked node enrolled them, they joined with a token created
+   * on that node, or no known node enrolled them.
    *
    * @generated from field: repeated hypercore.v1.EnrolledNode enrolled = 4;
    */
@@ -762,14 +765,15 @@ export const RevokeResponseSchema: GenMessage<RevokeResponse> = /*@__PURE__*/
  */
 export type ExposedSecret = Message<"hypercore.v1.ExposedSecret"> & {
   /**
-   * As in Unconfirmed, or "workload/NAME" for its variables.
+   * Kind and name of the secret as in Unconfirmed.subject, or "workload/NAME" for a workload's environment
+   * variables.
    *
    * @generated from field: string subject = 1;
    */
   subject: string;
 
   /**
-   * How to replace it.
+   * How to replace the exposed secret.
    *
    * @generated from field: string remedy = 2;
    */
@@ -784,13 +788,13 @@ export const ExposedSecretSchema: GenMessage<ExposedSecret> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cluster, 27);
 
 /**
- * Something that a revoked node was the last to write.
+ * A record that a revoked node was the last to write, and that awaits an operator's review.
  *
  * @generated from message hypercore.v1.Unconfirmed
  */
 export type Unconfirmed = Message<"hypercore.v1.Unconfirmed"> & {
   /**
-   * Name of the node; its id if the name is ambiguous.
+   * Name of the revoked node, or its id if the name is ambiguous.
    *
    * @generated from field: string node = 1;
    */
@@ -804,14 +808,14 @@ export type Unconfirmed = Message<"hypercore.v1.Unconfirmed"> & {
   subject: string;
 
   /**
-   * What it does, in words. Never a secret.
+   * Description of the record's effect, for operators. Never contains a secret.
    *
    * @generated from field: string detail = 3;
    */
   detail: string;
 
   /**
-   * Whether it has no effect until it is confirmed.
+   * Whether the record is quarantined, so that it has no effect until an operator confirms it.
    *
    * @generated from field: bool suspended = 4;
    */
@@ -921,7 +925,7 @@ export type RttRequest = Message<"hypercore.v1.RttRequest"> & {
   from: string;
 
   /**
-   * This node by default.
+   * The node to which the round-trip time is estimated; the called node by default.
    *
    * @generated from field: string to = 2;
    */
@@ -1061,7 +1065,7 @@ export type MoveRequest = Message<"hypercore.v1.MoveRequest"> & {
   id: string;
 
   /**
-   * The best other node by default.
+   * The destination node. By default, placement chooses the best other node.
    *
    * @generated from field: string to = 2;
    */
@@ -1087,7 +1091,7 @@ export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
  */
 export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   /**
-   * Id of the workload, or name of a volume without one that a drain leaves behind.
+   * Id of the workload, or the name of an unused volume that a drain leaves behind.
    *
    * @generated from field: string id = 1;
    */
@@ -1172,7 +1176,8 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
     case: "user";
   } | {
     /**
-     * Action of the cluster itself: a reschedule, an ended duplicate, a refused state.
+     * An action that the cluster took by itself, such as rescheduling a workload, stopping a duplicate
+     * instance or rejecting a node's state.
      *
      * @generated from field: string note = 6;
      */
@@ -1181,7 +1186,8 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
   } | { case: undefined; value?: undefined };
 
   /**
-   * Name of the workload or application that it concerns, such as "shop/web.1" or "shop"; empty if there is none.
+   * Name of the workload or application that the event concerns, such as "shop/web.1" or "shop"; empty if
+   * there is none.
    *
    * @generated from field: string name = 7;
    */
@@ -1240,7 +1246,7 @@ export const ClusterAdminService: GenService<{
     output: typeof JoinResponseSchema;
   },
   /**
-   * Withdraws this node's routes, leaves the cluster and ends the agent; containers keep running.
+   * Withdraws this node's routes, leaves the cluster and stops the agent. Containers keep running.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Leave
    */
@@ -1282,7 +1288,7 @@ export const ClusterAdminService: GenService<{
     output: typeof ManageKeysResponseSchema;
   },
   /**
-   * Secrets with which nodes become members.
+   * Creates a join token, the secret with which a new node becomes a member.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.CreateJoinToken
    */
@@ -1308,7 +1314,7 @@ export const ClusterAdminService: GenService<{
     output: typeof RemoveJoinTokenResponseSchema;
   },
   /**
-   * Excludes a node for good, and gives the others new keys.
+   * Bans a node permanently, and gives the other nodes new keys.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Revoke
    */
@@ -1318,7 +1324,7 @@ export const ClusterAdminService: GenService<{
     output: typeof RevokeResponseSchema;
   },
   /**
-   * Lists what revoked nodes wrote, until an operator has decided about it.
+   * Lists the records that revoked nodes wrote, and that no operator has confirmed or discarded yet.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Review
    */
@@ -1390,7 +1396,7 @@ export const ClusterAdminService: GenService<{
     output: typeof MoveEventSchema;
   },
   /**
-   * Events of the cluster as this node learns of them, from the time of the call.
+   * Streams cluster events from the time of the call, as this node learns of them.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.WatchCluster
    */

@@ -35,21 +35,22 @@ export type ProbeTargets = Message<"hypercore.v1.ProbeTargets"> & {
   nodeId: string;
 
   /**
-   * IPv4 address of a network like a workload's, which other such networks reach through the tunnel. Empty if there is none.
+   * IPv4 address of a test network that is set up like a workload's. The test networks of other nodes reach
+   * it through the tunnel. Empty if there is none.
    *
    * @generated from field: string address = 2;
    */
   address: string;
 
   /**
-   * Why there is none.
+   * Why `address` is empty.
    *
    * @generated from field: string omission = 3;
    */
   omission: string;
 
   /**
-   * Open TCP ports in the range of mirrors, at the node's own address.
+   * Open TCP ports at the node's own address, in the port range that volume mirroring uses.
    *
    * @generated from field: repeated uint32 mirror_ports = 4;
    */
@@ -109,14 +110,14 @@ export const SendProbesResponseSchema: GenMessage<SendProbesResponse> = /*@__PUR
  */
 export type ProbeResult = Message<"hypercore.v1.ProbeResult"> & {
   /**
-   * What the probe stands for; see runtime/network/firewall/needs.ts.
+   * The kind of connection that the probe tests; see `Need` in runtime/network/firewall/needs.ts.
    *
    * @generated from field: string need = 1;
    */
   need: string;
 
   /**
-   * Id of the node that it went to; empty for the sender's own network and for the outside.
+   * Id of the probed node. Empty for probes of the sender's own network, and of hosts outside the cluster.
    *
    * @generated from field: string node_id = 2;
    */
@@ -140,7 +141,7 @@ export type ProbeResult = Message<"hypercore.v1.ProbeResult"> & {
   hasPassed: boolean;
 
   /**
-   * With the needs "resolver" and "outside": the addresses that were tried.
+   * If `need` is "resolver" or "outside": the addresses that were tried.
    *
    * @generated from field: repeated string hosts = 6;
    */
@@ -159,7 +160,7 @@ export const ProbeResultSchema: GenMessage<ProbeResult> = /*@__PURE__*/
  */
 export type ReadFirewallRequest = Message<"hypercore.v1.ReadFirewallRequest"> & {
   /**
-   * Ids of members, whose addresses serve as examples.
+   * Ids of members whose addresses are used as sample peers when the firewall rules are evaluated.
    *
    * @generated from field: repeated string peer_ids = 1;
    */
@@ -171,7 +172,7 @@ export type ReadFirewallRequest = Message<"hypercore.v1.ReadFirewallRequest"> & 
   published: ClientPorts[];
 
   /**
-   * Whether the sets of addresses in rules are left out.
+   * Whether to save time by not reading the address sets that firewall rules refer to.
    *
    * @generated from field: bool is_quick = 3;
    */
@@ -234,13 +235,14 @@ export const ReadFirewallResponseSchema: GenMessage<ReadFirewallResponse> = /*@_
   messageDesc(file_hypercore_v1_connectivity, 7);
 
 /**
- * A base chain of another program that drops a connection which the node needs.
+ * A firewall base chain of another program that drops a connection which the node needs.
  *
  * @generated from message hypercore.v1.FirewallBlock
  */
 export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   /**
-   * As in ProbeResult, or "internet" or "lan" for a published port that is closed to the visitors from there.
+   * The kind of connection that is dropped, as in ProbeResult.need. Also "internet" or "lan" for a published
+   * port that is closed to visitors from there.
    *
    * @generated from field: string need = 1;
    */
@@ -264,14 +266,15 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   lastPort: number;
 
   /**
-   * Whether the client is on another machine.
+   * Whether the dropped connection is inbound, from a client on another machine.
    *
    * @generated from field: bool is_server = 5;
    */
   isServer: boolean;
 
   /**
-   * "all" if it drops them for all addresses, "some" if for one of the examples, "possible" if that depends on something unknown.
+   * "all" if the chain drops the connection for all addresses, "some" if it does so for one of the sample
+   * addresses, "possible" if the result depends on something unknown.
    *
    * @generated from field: string certainty = 6;
    */
@@ -314,14 +317,16 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   manager: string;
 
   /**
-   * The zone of firewalld, empty for the default one. With ufw, "user" if a rule of the user drops them, and not the policy.
+   * With firewalld: the zone, empty for the default zone. With ufw: "user" if a user-defined rule drops the
+   * connection, rather than the default policy.
    *
    * @generated from field: string zone = 13;
    */
   zone: string;
 
   /**
-   * What a rule must accept: "from-workloads" or "to-workloads" (the agent's interfaces), "replies" or "port".
+   * The traffic that a new firewall rule must accept to fix the problem: "from-workloads" or "to-workloads"
+   * (on the agent's interfaces), "replies" or "port".
    *
    * @generated from field: string opening = 14;
    */
@@ -342,7 +347,8 @@ export const FirewallBlockSchema: GenMessage<FirewallBlock> = /*@__PURE__*/
  */
 export const ConnectivityPeerService: GenService<{
   /**
-   * Opens what other nodes can probe, and sends one message. All of it is closed when the call ends, after a minute at the latest.
+   * Opens test endpoints that other nodes can probe, and sends one message that lists them. The endpoints are
+   * closed when the call ends, after a minute at the latest.
    *
    * @generated from rpc hypercore.v1.ConnectivityPeerService.OpenTargets
    */
@@ -352,7 +358,7 @@ export const ConnectivityPeerService: GenService<{
     output: typeof ProbeTargetsSchema;
   },
   /**
-   * Probes the callee's own network and these targets.
+   * Probes the callee's own network and the targets in the request.
    *
    * @generated from rpc hypercore.v1.ConnectivityPeerService.SendProbes
    */
@@ -362,7 +368,8 @@ export const ConnectivityPeerService: GenService<{
     output: typeof SendProbesResponseSchema;
   },
   /**
-   * Returns what the firewalls of other programs on the callee's machine drop. Sends no packets.
+   * Returns the required connections that other programs' firewall rules drop on the callee's machine. Sends
+   * no packets.
    *
    * @generated from rpc hypercore.v1.ConnectivityPeerService.ReadFirewall
    */

@@ -36,14 +36,14 @@ export const FindWritersRequestSchema: GenMessage<FindWritersRequest> = /*@__PUR
  */
 export type IdentifiedPath = Message<"hypercore.v1.IdentifiedPath"> & {
   /**
-   * Absolute, without symbolic links.
+   * Absolute path without symbolic links.
    *
    * @generated from field: string path = 1;
    */
   path: string;
 
   /**
-   * See runtime/write_history.ts.
+   * Id that identifies the file even after a rename; see runtime/write_history.ts.
    *
    * @generated from field: string file_id = 2;
    */
@@ -77,7 +77,7 @@ export const FindWritersResponseSchema: GenMessage<FindWritersResponse> = /*@__P
   messageDesc(file_hypercore_v1_cover, 2);
 
 /**
- * See runtime/write_history.ts.
+ * Whether workloads may have written to a path. See runtime/write_history.ts.
  *
  * @generated from message hypercore.v1.PathWriters
  */
@@ -115,7 +115,8 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Also waits until shells are shut out of the old directories and the late edits there are listed. That requires a scan of all files.
+   * Whether to also wait until shells can no longer use the old directories, and the late edits there have
+   * been listed. That requires a scan of all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -168,7 +169,8 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   state: string;
 
   /**
-   * What has failed. Empty if it only waits for a deployment, or for a volume that is on another node.
+   * Why the directory is not live. Empty if it only waits for a deployment, or for a volume that is on
+   * another node.
    *
    * @generated from field: string problem = 5;
    */
@@ -182,14 +184,14 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   original: string;
 
   /**
-   * What the user should know about it, one warning per line.
+   * Warnings for the user about this managed directory, one per line.
    *
    * @generated from field: string warning = 8;
    */
   warning: string;
 
   /**
-   * See HomeFolder.
+   * Files that changed in the old directory after it was copied; see HomeFolder.
    *
    * @generated from field: repeated string late_changes = 9;
    */
@@ -215,7 +217,8 @@ export const CoverStatusSchema: GenMessage<CoverStatus> = /*@__PURE__*/
  */
 export const CoverService: GenService<{
   /**
-   * Does now what the agent would do within seconds, and tells the result.
+   * Reconciles the mounts of an application's managed directories now, instead of within the next seconds,
+   * and returns their status.
    *
    * @generated from rpc hypercore.v1.CoverService.Settle
    */
@@ -225,7 +228,8 @@ export const CoverService: GenService<{
     output: typeof SettleCoversResponseSchema;
   },
   /**
-   * Tells which of these paths of the called node a workload could ever write. For users who cannot read the data directory.
+   * Reports which of the given paths on the called node a workload has ever been able to write. For users who
+   * cannot read the data directory.
    *
    * @generated from rpc hypercore.v1.CoverService.FindWriters
    */

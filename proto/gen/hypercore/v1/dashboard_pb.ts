@@ -114,7 +114,7 @@ export type DashboardUpdate = Message<"hypercore.v1.DashboardUpdate"> & {
   metrics: NodeMetrics[];
 
   /**
-   * Round-trip times between live nodes. Empty if they have not been measured again, and in large clusters.
+   * Round-trip times between live nodes. Empty if there are no new measurements, and in large clusters.
    *
    * @generated from field: repeated hypercore.v1.Link links = 7;
    */
@@ -220,7 +220,7 @@ export const NodeMetricsSchema: GenMessage<NodeMetrics> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 6);
 
 /**
- * Of a workload that runs on the node, or that the node's proxy has sent requests to.
+ * Metrics of a workload that runs on the node, or to which the node's proxy has sent requests.
  *
  * @generated from message hypercore.v1.WorkloadMetrics
  */
@@ -231,7 +231,7 @@ export type WorkloadMetrics = Message<"hypercore.v1.WorkloadMetrics"> & {
   id: string;
 
   /**
-   * Zero on other nodes than its own.
+   * CPU and memory use. Zero unless the workload runs on the reporting node.
    *
    * @generated from field: float cpus = 2;
    */
@@ -243,7 +243,8 @@ export type WorkloadMetrics = Message<"hypercore.v1.WorkloadMetrics"> & {
   memoryBytes: bigint;
 
   /**
-   * Requests of clients that the node's proxy has answered, per second, and those among them with a status from 500.
+   * Client requests per second that the node's proxy has answered, and how many per second had a status of
+   * 500 or above.
    *
    * @generated from field: float requests = 4;
    */
@@ -255,7 +256,7 @@ export type WorkloadMetrics = Message<"hypercore.v1.WorkloadMetrics"> & {
   errors: number;
 
   /**
-   * Durations that 50, 95 and 99 of 100 requests did not exceed.
+   * The 50th, 95th and 99th percentile of the request duration, in milliseconds.
    *
    * @generated from field: float p50_ms = 6;
    */
@@ -374,7 +375,7 @@ export type NodeView = Message<"hypercore.v1.NodeView"> & {
   name: string;
 
   /**
-   * Address for other members.
+   * The address at which other members reach the node.
    *
    * @generated from field: string address = 3;
    */
@@ -425,7 +426,8 @@ export type NodeView = Message<"hypercore.v1.NodeView"> & {
   usedMemoryBytes: bigint;
 
   /**
-   * The floating addresses that it holds, and "command" if it runs the entry command.
+   * The node's ingress roles: the floating addresses that it has, and "command" if it runs the ingress
+   * command.
    *
    * @generated from field: repeated string entry = 12;
    */
@@ -476,7 +478,7 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
   health: string;
 
   /**
-   * Why it does not run, or why it is unhealthy; otherwise a warning for the operator, if there is one.
+   * Why the workload is not running or is unhealthy; otherwise a warning for the operator, if there is one.
    *
    * @generated from field: string reason = 7;
    */
@@ -503,7 +505,7 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
   startedAtMs: bigint;
 
   /**
-   * Its application and service, if it is a replica.
+   * For a replica: the application, service and slot that it belongs to.
    *
    * @generated from field: string application = 12;
    */
@@ -544,7 +546,7 @@ export const WorkloadViewSchema: GenMessage<WorkloadView> = /*@__PURE__*/
  */
 export const DashboardService: GenService<{
   /**
-   * The state of the cluster, then its changes, at most twice per second.
+   * Streams the state of the cluster, and then changes to that state, at most twice per second.
    *
    * @generated from rpc hypercore.v1.DashboardService.Watch
    */
@@ -583,7 +585,7 @@ export const DashboardService: GenService<{
  */
 export const MetricsService: GenService<{
   /**
-   * Averages of the last seconds.
+   * Returns averages over the last few seconds.
    *
    * @generated from rpc hypercore.v1.MetricsService.Read
    */
@@ -593,7 +595,7 @@ export const MetricsService: GenService<{
     output: typeof NodeMetricsSchema;
   },
   /**
-   * Averages per minute that the callee has measured.
+   * Returns the per-minute averages that the callee has measured.
    *
    * @generated from rpc hypercore.v1.MetricsService.ReadHistory
    */

@@ -39,7 +39,8 @@ export const StatFileRequestSchema: GenMessage<StatFileRequest> = /*@__PURE__*/
  */
 export type StatFileResponse = Message<"hypercore.v1.StatFileResponse"> & {
   /**
-   * "directory", "file" for everything else, or empty if it does not exist. Symbolic links are followed.
+   * "directory", "file" for every other type, or empty if the path does not exist. Symbolic links are
+   * followed.
    *
    * @generated from field: string type = 1;
    */
@@ -104,7 +105,7 @@ export type WriteFilesStart = Message<"hypercore.v1.WriteFilesStart"> & {
   id: string;
 
   /**
-   * An existing directory.
+   * The existing directory into which the archive is extracted.
    *
    * @generated from field: string path = 2;
    */
@@ -245,8 +246,8 @@ export const PutFileRequestSchema: GenMessage<PutFileRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_files, 9);
 
 /**
- * Files of running workloads. Paths are absolute paths in the workload; its symbolic links never lead out of it. Implemented
- * in agent/scheduling/forwarding/file_service.ts.
+ * Access to the files of running workloads. Paths are absolute paths inside the workload, and symbolic links
+ * never lead outside. Implemented in agent/scheduling/forwarding/file_service.ts.
  *
  * @generated from service hypercore.v1.FileService
  */
@@ -260,8 +261,8 @@ export const FileService: GenService<{
     output: typeof StatFileResponseSchema;
   },
   /**
-   * Returns a tar archive of a file or directory. Its entries begin with the last part of the path, or with "." if the path
-   * ends with "/." or is "/".
+   * Returns a tar archive of a file or directory. Entry names begin with the last component of the path, or
+   * with "." if the path ends with "/." or is "/".
    *
    * @generated from rpc hypercore.v1.FileService.Read
    */
@@ -290,7 +291,7 @@ export const FileService: GenService<{
  */
 export const SingleFileService: GenService<{
   /**
-   * Returns at least one message.
+   * Streams the content of a file. Sends at least one message, even for an empty file.
    *
    * @generated from rpc hypercore.v1.SingleFileService.Get
    */
@@ -300,7 +301,7 @@ export const SingleFileService: GenService<{
     output: typeof GetFileResponseSchema;
   },
   /**
-   * Replaces the file once all of it has arrived. The first request carries start.
+   * Replaces a file once all the data has arrived. The first request carries `start`.
    *
    * @generated from rpc hypercore.v1.SingleFileService.Put
    */

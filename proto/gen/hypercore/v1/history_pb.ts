@@ -45,14 +45,14 @@ export const ListIncidentsRequestSchema: GenMessage<ListIncidentsRequest> = /*@_
  */
 export type ListIncidentsResponse = Message<"hypercore.v1.ListIncidentsResponse"> & {
   /**
-   * Those that are going on, and then the others; the latest first in each group.
+   * Ongoing incidents come first, then past ones. Each group is sorted newest first.
    *
    * @generated from field: repeated hypercore.v1.Incident incidents = 1;
    */
   incidents: Incident[];
 
   /**
-   * Whether there are more beyond the limit.
+   * Whether more incidents exist than the limit allowed.
    *
    * @generated from field: bool truncated = 2;
    */
@@ -74,8 +74,8 @@ export const ListIncidentsResponseSchema: GenMessage<ListIncidentsResponse> = /*
   messageDesc(file_hypercore_v1_history, 1);
 
 /**
- * A failure that has affected an application, or a workload that belongs to none. For a reader, show the time, and then `failure`,
- * `response`, `downtimes` and `impact`. None of them has times of day.
+ * A failure that affected an application or a standalone workload. To display it, show the time, and then
+ * `failure`, `response`, `downtimes` and `impact`. These texts contain no times of day.
  *
  * @generated from message hypercore.v1.Incident
  */
@@ -88,7 +88,8 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   application: string;
 
   /**
-   * The affected services; empty for a workload, and for an update that has interrupted none.
+   * The affected services. Empty for a standalone workload, and for a failed update that interrupted no
+   * service.
    *
    * @generated from field: repeated string services = 2;
    */
@@ -102,7 +103,7 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   kind: string;
 
   /**
-   * Name of the node that failed, or on which the container last did; empty for an update.
+   * Name of the node that failed, or on which the container last failed; empty for a failed update.
    *
    * @generated from field: string node = 4;
    */
@@ -116,7 +117,7 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   startedAtMs: bigint;
 
   /**
-   * Zero while it is going on.
+   * When the incident ended, in milliseconds since the epoch; zero while it is ongoing.
    *
    * @generated from field: int64 ended_at_ms = 6;
    */
@@ -144,22 +145,23 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   response: string;
 
   /**
-   * What the downtimes leave out, or without any: `There was no outage.` Can be empty.
+   * Effects that `downtimes` does not cover. Without downtimes, for example: `There was no outage.` Can be
+   * empty.
    *
    * @generated from field: string impact = 10;
    */
   impact: string;
 
   /**
-   * Longest total time for which one of the services had no replica that served, so far, in milliseconds. `downtimes` say whether
-   * that is a bound.
+   * The longest total downtime of any affected service so far, in milliseconds. The texts in `downtimes` say
+   * whether this is only an upper or lower bound.
    *
    * @generated from field: int64 outage_ms = 11;
    */
   outageMs: bigint;
 
   /**
-   * The longest first.
+   * How long each service was down, longest first.
    *
    * @generated from field: repeated hypercore.v1.Downtime downtimes = 12;
    */
@@ -174,13 +176,13 @@ export const IncidentSchema: GenMessage<Incident> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_history, 2);
 
 /**
- * A row of an incident.
+ * One row in the table of downtimes of an incident.
  *
  * @generated from message hypercore.v1.Downtime
  */
 export type Downtime = Message<"hypercore.v1.Downtime"> & {
   /**
-   * The services of which the text is true, or the name of a workload.
+   * The services to which `text` applies, or the name of a workload.
    *
    * @generated from field: repeated string services = 1;
    */
@@ -206,8 +208,9 @@ export const DowntimeSchema: GenMessage<Downtime> = /*@__PURE__*/
  */
 export type ListEventsRequest = Message<"hypercore.v1.ListEventsRequest"> & {
   /**
-   * APP, APP/SERVICE, APP/SERVICE.N, or names or ids of workloads, also of removed ones. Empty for all events. With names, the
-   * response also has the events of the nodes whose failure has affected them.
+   * APP, APP/SERVICE, APP/SERVICE.N, or names or ids of workloads, including removed ones. Empty for all
+   * events. If names are given, the response also has the events of the nodes whose failure affected these
+   * workloads.
    *
    * @generated from field: repeated string names = 1;
    */
@@ -252,7 +255,7 @@ export type ListEventsResponse = Message<"hypercore.v1.ListEventsResponse"> & {
   events: ClusterEvent[];
 
   /**
-   * Whether there are older ones beyond the limit.
+   * Whether older events exist beyond the limit.
    *
    * @generated from field: bool truncated = 2;
    */
@@ -295,7 +298,7 @@ export const FillGapsRequestSchema: GenMessage<FillGapsRequest> = /*@__PURE__*/
  */
 export type FillGapsResponse = Message<"hypercore.v1.FillGapsResponse"> & {
   /**
-   * Only in the first response.
+   * How well the callee could observe the cluster in each period. Only in the first response.
    *
    * @generated from field: repeated hypercore.v1.Period coverage = 1;
    */
@@ -320,7 +323,7 @@ export const FillGapsResponseSchema: GenMessage<FillGapsResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_history, 7);
 
 /**
- * A period that lasts until the next one begins.
+ * A period with constant visibility, which lasts until the next period in the list begins.
  *
  * @generated from message hypercore.v1.Period
  */
@@ -365,7 +368,7 @@ export type StoredEvent = Message<"hypercore.v1.StoredEvent"> & {
   name: string;
 
   /**
-   * The case of ClusterEvent.event.
+   * Which field of the oneof ClusterEvent.event was set.
    *
    * @generated from field: string kind = 4;
    */
@@ -397,13 +400,14 @@ export const StoredEventSchema: GenMessage<StoredEvent> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_history, 9);
 
 /**
- * What an incident has done to one service, as a line of history/incidents.jsonl. Times are milliseconds since the epoch.
+ * The effect of an incident on one service, as a line of history/incidents.jsonl. Times are milliseconds
+ * since the epoch.
  *
  * @generated from message hypercore.v1.StoredIncident
  */
 export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   /**
-   * Name of the application, or id of a workload that belongs to none.
+   * Name of the application, or id of a standalone workload.
    *
    * @generated from field: string subject = 1;
    */
@@ -417,7 +421,8 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   name: string;
 
   /**
-   * Empty for a workload, and for the failed update as such.
+   * Name of the affected service. Empty for a standalone workload, and in the entry for a failed update
+   * itself.
    *
    * @generated from field: string service = 3;
    */
@@ -441,7 +446,7 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   startedAtMs: number;
 
   /**
-   * Zero while it is going on.
+   * When the incident ended; zero while it is ongoing.
    *
    * @generated from field: double ended_at_ms = 7;
    */
@@ -460,14 +465,15 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   reason: string;
 
   /**
-   * Start time of each affected container by its workload's id, on the clock of its node.
+   * Start time of each affected container, by workload id, according to the clock of the container's node.
    *
    * @generated from field: map<string, double> replicas = 10;
    */
   replicas: { [key: string]: number };
 
   /**
-   * Total duration of the outages that have ended, and the start of the present one; zero if there is none.
+   * Total duration of the past outages in this incident, and the start of the current outage (zero if there
+   * is none).
    *
    * @generated from field: double outage_ms = 11;
    */
@@ -479,14 +485,15 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   downSinceMs: number;
 
   /**
-   * How it ended, or what it waits for; see Outcome in agent/operations/history/core/observation.ts.
+   * How the incident ended, or what the service is waiting for; see Outcome in
+   * agent/operations/history/core/observation.ts.
    *
    * @generated from field: string outcome = 13;
    */
   outcome: string;
 
   /**
-   * Node on which the service continued, or the reason why it waits.
+   * The node on which the service continued, or the reason why the service is waiting.
    *
    * @generated from field: string outcome_detail = 14;
    */
@@ -503,14 +510,15 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   hasHealthCheck: boolean;
 
   /**
-   * Visibility at its start. With VISIBILITY_NONE, started_at_ms is a bound: the earliest time for a node, otherwise the latest.
+   * How well the cluster could be observed when the incident began. With VISIBILITY_NONE, started_at_ms is
+   * only a bound: the earliest possible time for a node failure, and otherwise the latest.
    *
    * @generated from field: hypercore.v1.Visibility visibility = 17;
    */
   visibility: Visibility;
 
   /**
-   * Whether no agent was watching for a part of it, so that its outage is an upper bound.
+   * Whether a part of the incident was not observed by any agent, so that the outage is an upper bound.
    *
    * @generated from field: bool has_gap = 18;
    */
@@ -536,28 +544,32 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   isPartlyKept: boolean;
 
   /**
-   * Tells the application from an earlier or later one with its name; empty for a workload, or if it was not known.
+   * Distinguishes the application from others that had or will have the same name. Empty for a standalone
+   * workload, or if unknown.
    *
    * @generated from field: string application_id = 21;
    */
   applicationId: string;
 
   /**
-   * Whether only a probe of its node has revealed it, or no agent has seen an update begin, so that its outage is a lower bound.
+   * Whether the start of the incident was missed, so that the outage is a lower bound. That happens if only a
+   * node's probe revealed the incident, or no agent saw the update begin.
    *
    * @generated from field: bool is_noticed_late = 22;
    */
   isNoticedLate: boolean;
 
   /**
-   * Time for which the machine wrote to the mirrors without its agent. It is no part of the outage.
+   * How long the machine kept writing to the mirrors while its agent was down, in milliseconds. This time
+   * does not count as outage.
    *
    * @generated from field: double unattended_ms = 23;
    */
   unattendedMs: number;
 
   /**
-   * For an update: whether the client has stopped this service for it, or without a service, Docker's containers.
+   * For a failed update: whether the client had stopped this service for the update. If `service` is empty:
+   * whether the client had stopped Docker's containers for a migration.
    *
    * @generated from field: bool is_stopped_by_client = 41;
    */
@@ -578,14 +590,14 @@ export const StoredIncidentSchema: GenMessage<StoredIncident> = /*@__PURE__*/
  */
 export enum Visibility {
   /**
-   * Its agent did not run.
+   * The node's agent was not running.
    *
    * @generated from enum value: VISIBILITY_NONE = 0;
    */
   NONE = 0,
 
   /**
-   * It did not reach a majority of the nodes, so it may have taken healthy ones for failed.
+   * The node could not reach a majority of the nodes, so it may have mistaken healthy nodes for failed ones.
    *
    * @generated from enum value: VISIBILITY_MINORITY = 1;
    */
@@ -611,7 +623,7 @@ export const VisibilitySchema: GenEnum<Visibility> = /*@__PURE__*/
  */
 export const HistoryService: GenService<{
   /**
-   * The latest incidents, in finished sentences. Cheap enough to be polled.
+   * Returns the latest incidents, described in complete sentences. Cheap enough to be polled.
    *
    * @generated from rpc hypercore.v1.HistoryService.ListIncidents
    */
@@ -621,7 +633,8 @@ export const HistoryService: GenService<{
     output: typeof ListIncidentsResponseSchema;
   },
   /**
-   * Past events. Reads a file of some megabytes, so use ClusterAdminService.WatchCluster for new ones.
+   * Returns past events. This reads a file of several megabytes, so use ClusterAdminService.WatchCluster to
+   * follow new events.
    *
    * @generated from rpc hypercore.v1.HistoryService.ListEvents
    */
@@ -640,7 +653,7 @@ export const HistoryService: GenService<{
  */
 export const HistoryPeerService: GenService<{
   /**
-   * What the callee knows of the times in which the caller did not run or had no majority.
+   * Returns the callee's history for the periods in which the caller was down or had no majority.
    *
    * @generated from rpc hypercore.v1.HistoryPeerService.FillGaps
    */

@@ -54,7 +54,7 @@ export type SendUnusedRequest = Message<"hypercore.v1.SendUnusedRequest"> & {
   volumes: string[];
 
   /**
-   * Id of the node.
+   * Id of the destination node.
    *
    * @generated from field: string to = 2;
    */
@@ -103,7 +103,7 @@ export const SendHomeRequestSchema: GenMessage<SendHomeRequest> = /*@__PURE__*/
  */
 export type SendHomeResponse = Message<"hypercore.v1.SendHomeResponse"> & {
   /**
-   * See HomeGroup. Unless it is empty, nothing has moved.
+   * What the failback is waiting for, as in HomeGroup.awaited. If this is not empty, nothing was moved.
    *
    * @generated from field: string awaited = 1;
    */
@@ -118,7 +118,8 @@ export const SendHomeResponseSchema: GenMessage<SendHomeResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_home, 5);
 
 /**
- * Record "home/APP@NODE-ID". Only that node writes it, from root's consent there. It outlives the application, and is in no backup.
+ * Record "home/APP@NODE-ID": a node's claim to be an application's home node. Only that node writes the
+ * record, after root has consented there. The record outlives the application, and is not backed up.
  *
  * @generated from message hypercore.v1.HomeRecord
  */
@@ -129,21 +130,23 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   node: string;
 
   /**
-   * When root last asked for this, by that node's clock; milliseconds since the epoch.
+   * When root last asked for this node to be the home node, by the node's clock; milliseconds since the
+   * epoch.
    *
    * @generated from field: double asked_at_ms = 2;
    */
   askedAtMs: number;
 
   /**
-   * The node with the highest rank is the home.
+   * If several nodes claim to be the home node, the highest rank wins.
    *
    * @generated from field: double rank = 3;
    */
   rank: number;
 
   /**
-   * Empty once root has ended it; the record then keeps a former home from becoming the home again.
+   * The managed directories on this node. Empty once root has released them. The record then remains, so that
+   * a former home node does not become the home node again.
    *
    * @generated from field: repeated hypercore.v1.HomeFolder folders = 4;
    */
@@ -158,7 +161,8 @@ export const HomeRecordSchema: GenMessage<HomeRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 6);
 
 /**
- * Record "app-home/APP", which changes of the application write. A node with its covered folders takes precedence over this one.
+ * Record "app-home/APP": an application's home node, written when the application changes. A node that has
+ * managed directories of the application takes precedence over this record.
  *
  * @generated from message hypercore.v1.HomeNode
  */
@@ -174,21 +178,21 @@ export type HomeNode = Message<"hypercore.v1.HomeNode"> & {
   nodeId: string;
 
   /**
-   * When that node became the home; milliseconds since the epoch.
+   * When the node became the home node, in milliseconds since the epoch.
    *
    * @generated from field: double asked_at_ms = 3;
    */
   askedAtMs: number;
 
   /**
-   * Whether the application has come from Docker.
+   * Whether the application was migrated from Docker.
    *
    * @generated from field: bool is_moved_in = 4;
    */
   isMovedIn: boolean;
 
   /**
-   * The services that stay there, with their numbers of replicas.
+   * The services that never leave the home node, each with its number of replicas.
    *
    * @generated from field: map<string, uint32> replicas = 5;
    */
@@ -203,13 +207,14 @@ export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 7);
 
 /**
- * Record "failback/APP@NODE-ID". Only that node writes it, while it is the home.
+ * Record "failback/APP@NODE-ID": the state of an application's failback. Only that node writes the record,
+ * while it is the home node.
  *
  * @generated from message hypercore.v1.FailbackRecord
  */
 export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
   /**
-   * That of the home for which it counts.
+   * Equal to asked_at_ms in the home node record to which this state belongs.
    *
    * @generated from field: double asked_at_ms = 1;
    */
@@ -229,13 +234,13 @@ export const FailbackRecordSchema: GenMessage<FailbackRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 8);
 
 /**
- * A directory of a node at which a part of a volume is mounted.
+ * A managed directory: a host directory at which a part of a volume is mounted.
  *
  * @generated from message hypercore.v1.HomeFolder
  */
 export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
   /**
-   * Absolute, without symbolic links.
+   * Absolute path without symbolic links.
    *
    * @generated from field: string path = 1;
    */
@@ -283,7 +288,8 @@ export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 9);
 
 /**
- * The changes that programs on the host made in an old directory after its last copy. The volume does not have them.
+ * The changes that programs on the host made in an old directory after it was last copied to the volume. The
+ * volume does not have these changes.
  *
  * @generated from message hypercore.v1.LateEdits
  */
@@ -299,7 +305,7 @@ export type LateEdits = Message<"hypercore.v1.LateEdits"> & {
   directories: number;
 
   /**
-   * Path of a file on the node that names them all, one on each line.
+   * Path of a file on the node that lists all changed paths, one per line.
    *
    * @generated from field: string list = 3;
    */
@@ -314,20 +320,20 @@ export const LateEditsSchema: GenMessage<LateEdits> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 10);
 
 /**
- * Replicas and volumes that return to their home together. Times are milliseconds since the epoch.
+ * Replicas and volumes that fail back to their home node together. Times are milliseconds since the epoch.
  *
  * @generated from message hypercore.v1.HomeGroup
  */
 export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   /**
-   * The volume of its covered folder, or else a replica, as "SERVICE.SLOT".
+   * Name of the group: the volume of the group's managed directory, or else a replica as "SERVICE.SLOT".
    *
    * @generated from field: string name = 8;
    */
   name: string;
 
   /**
-   * Whether it has a covered folder. It then returns also without a running replica.
+   * Whether the group has a managed directory. Such a group fails back even without a running replica.
    *
    * @generated from field: bool is_covered = 9;
    */
@@ -344,7 +350,8 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   volumes: string[];
 
   /**
-   * When they last came to the home; zero if a covered folder has not been there since root asked.
+   * When the group last arrived on the home node. Zero if a managed directory's volume has not been there
+   * since root chose that node.
    *
    * @generated from field: double arrived_at_ms = 2;
    */
@@ -356,28 +363,28 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   isAway: boolean;
 
   /**
-   * Number of recent unplanned departures and failed returns.
+   * Number of recent unplanned moves away from the home node, and of failed failbacks.
    *
    * @generated from field: uint32 failures = 4;
    */
   failures: number;
 
   /**
-   * Zero until the wait has begun.
+   * When the failback is due. Zero until the waiting period has begun.
    *
    * @generated from field: double returns_at_ms = 5;
    */
   returnsAtMs: number;
 
   /**
-   * What the return waits for besides, such as "its backup has ended".
+   * What else the failback is waiting for, such as "its backup has ended".
    *
    * @generated from field: string awaited = 6;
    */
   awaited: string;
 
   /**
-   * Why the latest return has failed.
+   * Why the latest failback failed.
    *
    * @generated from field: string failure = 7;
    */
@@ -408,7 +415,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
   nodeId: string;
 
   /**
-   * Whether that node is no member any more.
+   * Whether the home node is no longer a member of the cluster.
    *
    * @generated from field: bool is_lost = 3;
    */
@@ -437,14 +444,15 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
   folder?: HomeFolder | undefined;
 
   /**
-   * Name of the node that has the volume; empty if none has.
+   * Name of the volume's primary node; empty if no node has the volume.
    *
    * @generated from field: string holder = 2;
    */
   holder: string;
 
   /**
-   * Why the path has no live files, and when it has them again, as a sentence for users. Empty while it has them.
+   * A sentence for users that says why the directory is unavailable, and when it will be available again.
+   * Empty while it is available.
    *
    * @generated from field: string absence = 3;
    */
@@ -459,7 +467,7 @@ export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 13);
 
 /**
- * A volume of another application that several projects have mounted in Docker.
+ * A volume of another application that several projects shared in Docker.
  *
  * @generated from message hypercore.v1.SharedVolume
  */
@@ -487,14 +495,14 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
   path: string;
 
   /**
-   * Whether that application mounts it.
+   * Whether the application that owns the volume mounts it.
    *
    * @generated from field: bool is_used = 5;
    */
   isUsed: boolean;
 
   /**
-   * Whether its data has returned to Docker.
+   * Whether the volume's data was migrated back to Docker.
    *
    * @generated from field: bool is_outdated = 6;
    */
@@ -530,7 +538,8 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
   path: string;
 
   /**
-   * The mounts of the asking application's present services that are at, in or around it, and are tied to a node.
+   * The mounts of the requesting application's deployed services that are tied to a node, and whose source is
+   * this directory, is inside it, or contains it.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount mounts = 4;
    */
@@ -545,7 +554,8 @@ export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 15);
 
 /**
- * Members only. Implemented in agent/scheduling/moves/home_service.ts.
+ * Calls between nodes that move volumes, for example back to their home node. Implemented in
+ * agent/scheduling/moves/home_service.ts.
  *
  * @generated from service hypercore.v1.HomeService
  */

@@ -77,7 +77,8 @@ export const IdentitySchema: GenMessage<Identity> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_identity, 2);
 
 /**
- * Identity of this node: an Ed25519 key, from which its id is derived. Implemented in agent/trust/beacon/beacon_service.ts.
+ * The identity of this node: an Ed25519 key, from which the node id is derived. Implemented in
+ * agent/trust/beacon/beacon_service.ts.
  *
  * @generated from service hypercore.v1.IdentityService
  */

@@ -22,7 +22,8 @@ export type PullImageRequest = Message<"hypercore.v1.PullImageRequest"> & {
   imageRef: string;
 
   /**
-   * Fails unless the registry has the image. Otherwise, it is enough for a reference with a digest that another node has it.
+   * Whether to fail unless the registry has the image. Otherwise, a reference with a digest can also be
+   * fetched from another node.
    *
    * @generated from field: bool requires_registry = 2;
    */
@@ -94,7 +95,7 @@ export type PullProgress = Message<"hypercore.v1.PullProgress"> & {
   totalBytes: bigint;
 
   /**
-   * Average of about the last second.
+   * Transfer rate, averaged over about the last second.
    *
    * @generated from field: uint64 bytes_per_second = 5;
    */
@@ -193,7 +194,7 @@ export type ResolveVariantRequest = Message<"hypercore.v1.ResolveVariantRequest"
   imageRef: string;
 
   /**
-   * Of its index or manifest.
+   * Digest of the image's index or manifest.
    *
    * @generated from field: string digest = 2;
    */
@@ -241,7 +242,7 @@ export type SaveImageRequest = Message<"hypercore.v1.SaveImageRequest"> & {
   manifestDigest: string;
 
   /**
-   * The name that it has in the archive.
+   * The name to give the image in the archive.
    *
    * @generated from field: string name = 2;
    */
@@ -390,7 +391,7 @@ export type ImageRecord = Message<"hypercore.v1.ImageRecord"> & {
   digest: string;
 
   /**
-   * The node on which it was loaded.
+   * Id and name of the node on which the image was loaded.
    *
    * @generated from field: string node_id = 3;
    */
@@ -402,7 +403,7 @@ export type ImageRecord = Message<"hypercore.v1.ImageRecord"> & {
   nodeName: string;
 
   /**
-   * Whether a client with the role admin has loaded it.
+   * Whether the image was loaded by a client with the role admin.
    *
    * @generated from field: optional bool is_from_admin = 5;
    */
@@ -442,7 +443,7 @@ export const ImageService: GenService<{
     output: typeof LoadImageResponseSchema;
   },
   /**
-   * Returns the blobs that this node or another one has.
+   * Returns which of the given blobs already exist on this node or another node.
    *
    * @generated from rpc hypercore.v1.ImageService.FindBlobs
    */
@@ -452,7 +453,8 @@ export const ImageService: GenService<{
     output: typeof FindImageBlobsResponseSchema;
   },
   /**
-   * Returns what a version of an image is on this node's platform. The node fetches it if need be.
+   * Resolves an image digest to the manifest and config for this node's platform. The node fetches the image
+   * if necessary.
    *
    * @generated from rpc hypercore.v1.ImageService.ResolveVariant
    */
@@ -462,7 +464,7 @@ export const ImageService: GenService<{
     output: typeof ImageVariantSchema;
   },
   /**
-   * Returns a variant as a tar archive that "docker load" accepts, in chunks.
+   * Streams the image for one platform as a tar archive that "docker load" accepts.
    *
    * @generated from rpc hypercore.v1.ImageService.Save
    */

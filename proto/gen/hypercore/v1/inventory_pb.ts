@@ -13,7 +13,7 @@ export const file_hypercore_v1_inventory: GenFile = /*@__PURE__*/
   fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi0AMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCCKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCJSCg9Eb2NrZXJNaWdyYXRpb24SDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg0KBWF0X21zGAMgASgBEhEKCWlzX3B1cmdlZBgEIAEoCCI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIt0CCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCBITCgtleHRlcm5hbF9pbhgNIAMoCSKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiTAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkSFgoOcG9zc2libGVfdXNlcnMYAyADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSKVAQoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkSLwoPY29udmVydGVkX3BhdGhzGAUgAygLMhYuaHlwZXJjb3JlLnYxLkhvc3RQYXRoIioKE0dldEludmVudG9yeVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiKgoTUHJlcGFyZVB1cmdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIWChRQcmVwYXJlUHVyZ2VSZXNwb25zZSKIAQoMUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhIKCnZvbHVtZV9pZHMYAiADKAkSDwoHc2VjcmV0cxgDIAMoCRIUCgxzY2hlZHVsZV9pZHMYBCADKAkSDwoHb2Zmc2l0ZRgFIAEoCBIXCg9pc19ub2RlX2NsZWFyZWQYBiABKAgiIQoNUHVyZ2VSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCTKiAQoMUHVyZ2VTZXJ2aWNlElAKB1ByZXBhcmUSIS5oeXBlcmNvcmUudjEuUHJlcGFyZVB1cmdlUmVxdWVzdBoiLmh5cGVyY29yZS52MS5QcmVwYXJlUHVyZ2VSZXNwb25zZRJACgVQdXJnZRIaLmh5cGVyY29yZS52MS5QdXJnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuUHVyZ2VSZXNwb25zZWIGcHJvdG8z");
 
 /**
- * Derived from the records of the called node.
+ * Everything that an application owns, according to the called node's records.
  *
  * @generated from message hypercore.v1.Inventory
  */
@@ -38,7 +38,8 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   managedDirectories: ManagedDirectory[];
 
   /**
-   * The project's directory and writable bind mounts, unless they are in managed directories. They belong to the owner of the node.
+   * The project's directory and writable bind mounts, unless they are in managed directories. These paths
+   * belong to the owner of the node, not to the cluster.
    *
    * @generated from field: repeated hypercore.v1.HostPath plain_directories = 4;
    */
@@ -57,7 +58,8 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   schedules: InventorySchedule[];
 
   /**
-   * Absent unless the application was migrated from Docker on a node that is still a member, and no purge has cleared that node.
+   * What the migration left in Docker. Absent if there was no migration, if its node is no longer a member,
+   * or if a purge has cleaned up that node.
    *
    * @generated from field: hypercore.v1.DockerRemains docker = 7;
    */
@@ -92,7 +94,8 @@ export const InventorySchema: GenMessage<Inventory> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_inventory, 0);
 
 /**
- * What an application has left in Docker. Only root on that node can see its containers and the present state of its volumes.
+ * What an application has left behind in Docker. Only root on that node can see the containers and the
+ * current state of the Docker volumes.
  *
  * @generated from message hypercore.v1.DockerRemains
  */
@@ -110,14 +113,14 @@ export type DockerRemains = Message<"hypercore.v1.DockerRemains"> & {
   migratedAtMs: number;
 
   /**
-   * Names of the volumes of Docker that were copied.
+   * Names of the Docker volumes that were copied.
    *
    * @generated from field: repeated string copied_volumes = 3;
    */
   copiedVolumes: string[];
 
   /**
-   * Names of the volumes of Docker that are external, or that other projects have mounted too.
+   * Names of the Docker volumes that are external, or that other projects have mounted too.
    *
    * @generated from field: repeated string shared_volumes = 4;
    */
@@ -155,7 +158,8 @@ export type DockerMigration = Message<"hypercore.v1.DockerMigration"> & {
   nodeId: string;
 
   /**
-   * When its deployment was stored, which is after Docker's containers have stopped; milliseconds since the epoch.
+   * When the migration's deployment was stored, in milliseconds since the epoch. Docker's containers had
+   * stopped by then.
    *
    * @generated from field: double at_ms = 3;
    */
@@ -208,7 +212,7 @@ export const InventoryNodeSchema: GenMessage<InventoryNode> = /*@__PURE__*/
  */
 export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   /**
-   * A volume that is deleted and created again has the same name and another id.
+   * Unique id. A volume that is deleted and created again has the same name but a different id.
    *
    * @generated from field: string id = 1;
    */
@@ -220,8 +224,9 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   name: string;
 
   /**
-   * "used": a deployed service mounts it. "unused": none does, for example after `down`. "set-aside": it has data that a restore, a
-   * failover or a renewal has replaced. "deleted": only its backups exist.
+   * "used": a deployed service mounts the volume. "unused": no service does, for example after `down`.
+   * "set-aside": the volume has data that a restore, a failover or a renewal has replaced. "deleted": only
+   * backups exist.
    *
    * @generated from field: string state = 3;
    */
@@ -249,7 +254,7 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   mirrorNodes: InventoryNode[];
 
   /**
-   * The nodes that store its backups, which make up the application's restore points.
+   * The nodes that store the volume's backups, which make up the application's restore points.
    *
    * @generated from field: repeated hypercore.v1.InventoryNode backup_nodes = 7;
    */
@@ -263,28 +268,28 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   isOwned: boolean;
 
   /**
-   * The other applications, workloads and schedules that use it, such as `application "wiki"`.
+   * The other applications, workloads and schedules that use the volume, such as `application "wiki"`.
    *
    * @generated from field: repeated string other_users = 9;
    */
   otherUsers: string[];
 
   /**
-   * Path of the managed directory whose files it has; empty for other volumes.
+   * Path of the managed directory whose files are in this volume; empty for other volumes.
    *
    * @generated from field: string directory = 10;
    */
   directory: string;
 
   /**
-   * Name of the volume of Docker from which it was copied; empty if there is none.
+   * Name of the Docker volume from which this volume was copied; empty if there is none.
    *
    * @generated from field: string docker_volume = 11;
    */
   dockerVolume: string;
 
   /**
-   * Whether its data was migrated back to Docker, so that this volume is out of date.
+   * Whether the data was migrated back to Docker, so that this volume is out of date.
    *
    * @generated from field: bool is_outdated = 12;
    */
@@ -384,7 +389,7 @@ export type InventorySecret = Message<"hypercore.v1.InventorySecret"> & {
   name: string;
 
   /**
-   * See InventoryVolume.
+   * The other applications, workloads and schedules that use the secret.
    *
    * @generated from field: repeated string other_users = 2;
    */
@@ -415,7 +420,7 @@ export type InventorySchedule = Message<"hypercore.v1.InventorySchedule"> & {
   id: string;
 
   /**
-   * Empty if it has none.
+   * Name of the schedule; empty if it has none.
    *
    * @generated from field: string name = 2;
    */
@@ -430,7 +435,8 @@ export const InventoryScheduleSchema: GenMessage<InventorySchedule> = /*@__PURE_
   messageDesc(file_hypercore_v1_inventory, 8);
 
 /**
- * The volumes, secrets and paths that an application has used although their names do not show that. It outlives the revisions that named them.
+ * The volumes, secrets and paths that an application has used, but whose names do not identify the
+ * application. This list outlives the revisions that referred to them.
  *
  * @generated from message hypercore.v1.AppClaims
  */
@@ -450,7 +456,7 @@ export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
   externalVolumes: string[];
 
   /**
-   * Ids of the volumes that the Compose file has declared with a `name` of its own choice.
+   * Ids of the volumes to which the Compose file has given an explicit `name`.
    *
    * @generated from field: repeated string declared_volume_ids = 3;
    */
@@ -462,7 +468,8 @@ export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
   secrets: string[];
 
   /**
-   * The paths that have been its managed directories. Their old directories outlive them.
+   * The paths that have ever been managed directories of the application. Their old directories remain after
+   * they are released.
    *
    * @generated from field: repeated hypercore.v1.HostPath converted_paths = 5;
    */
@@ -524,7 +531,8 @@ export const PreparePurgeResponseSchema: GenMessage<PreparePurgeResponse> = /*@_
   messageDesc(file_hypercore_v1_inventory, 12);
 
 /**
- * Names what the user has agreed to delete, so that nothing is deleted that has appeared since.
+ * Lists exactly what the user has agreed to delete, so that nothing is deleted that was created after the
+ * confirmation.
  *
  * @generated from message hypercore.v1.PurgeRequest
  */
@@ -559,8 +567,8 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
   offsite: boolean;
 
   /**
-   * Whether root has dealt with the old directories and with Docker on the called node. The records by which root finds these remain for
-   * each node until then.
+   * Whether root has cleaned up the old directories and the Docker leftovers on the called node. Until then,
+   * the records that locate these leftovers are kept for that node.
    *
    * @generated from field: bool is_node_cleared = 6;
    */
@@ -610,8 +618,8 @@ export const PurgeService: GenService<{
     output: typeof PreparePurgeResponseSchema;
   },
   /**
-   * Deletes the given parts of the inventory of an application that is not deployed, and its records once nothing needs them. Skips what
-   * others use. Can be repeated.
+   * Deletes the given parts of the inventory of an application that is not deployed. Also deletes the
+   * application's records once nothing needs them. Skips anything that others still use. Idempotent.
    *
    * @generated from rpc hypercore.v1.PurgeService.Purge
    */

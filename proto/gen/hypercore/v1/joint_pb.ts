@@ -55,7 +55,7 @@ export const RecreateVolumeRequestSchema: GenMessage<RecreateVolumeRequest> = /*
  */
 export type RecreateVolumeResponse = Message<"hypercore.v1.RecreateVolumeResponse"> & {
   /**
-   * Why the volume cannot be read, or lacks copies.
+   * Why the volume cannot be read, or has too few copies.
    *
    * @generated from field: repeated string problems = 1;
    */
@@ -70,7 +70,8 @@ export const RecreateVolumeResponseSchema: GenMessage<RecreateVolumeResponse> = 
   messageDesc(file_hypercore_v1_joint, 1);
 
 /**
- * The first order is a task, all later ones are rounds.
+ * An instruction from the coordinator of a backup or restore to a participant. The first one in a stream is a
+ * task, and all later ones are rounds.
  *
  * @generated from message hypercore.v1.JointOrder
  */
@@ -117,7 +118,8 @@ export const JointOrderSchema: GenMessage<JointOrder> = /*@__PURE__*/
  */
 export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   /**
-   * Names of the callee's volumes, each with the number of nodes that store its backups; zero for as many as before.
+   * The callee's volumes by name, each with the number of nodes that should store its backups; zero keeps the
+   * previous number.
    *
    * @generated from field: map<string, uint32> copies = 1;
    */
@@ -131,7 +133,7 @@ export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   keep: number;
 
   /**
-   * Whether the restore point has all volumes of its application or workload.
+   * Whether the restore point includes all volumes of the application or workload.
    *
    * @generated from field: bool is_whole = 3;
    */
@@ -145,7 +147,7 @@ export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   hasOthers: boolean;
 
   /**
-   * An incomplete backup that is younger than this is replaced by this one.
+   * If the previous backup was incomplete and is younger than this many seconds, the new backup replaces it.
    *
    * @generated from field: uint32 retry_seconds = 5;
    */
@@ -164,7 +166,7 @@ export const BackupTaskSchema: GenMessage<BackupTask> = /*@__PURE__*/
  */
 export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
   /**
-   * Random, 16 hexadecimal digits.
+   * Random id of the restore, 16 hexadecimal digits.
    *
    * @generated from field: string id = 1;
    */
@@ -176,7 +178,8 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
   atMs: bigint;
 
   /**
-   * All volumes of the restore, also those of other nodes: the id of each, with that of its holder.
+   * All volumes of the restore, including those on other nodes: volume id to the id of the volume's primary
+   * node.
    *
    * @generated from field: map<string, string> holders = 3;
    */
@@ -190,15 +193,17 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
   isOffsite: boolean;
 
   /**
-   * Set if some services stay stopped. The other workloads may not get healthy without them, so the callee does not wait for that.
+   * Whether the callee skips waiting for the workloads to become healthy. Set if some services stay stopped,
+   * because the others may not become healthy without them.
    *
    * @generated from field: bool skips_health = 5;
    */
   skipsHealth: boolean;
 
   /**
-   * For a volume that has taken the name of a deleted one: the id of the deleted volume, whose backup it gets. A node with version
-   * 0.4.0 ignores this, finds no backup of that time, and fails before anything has changed.
+   * For each volume that has taken the name of a deleted volume: the id of the deleted volume, whose backup
+   * is restored. A node that runs 0.4.0 ignores this field, finds no backup of that time, and fails before
+   * anything has changed.
    *
    * @generated from field: map<string, string> sources = 6;
    */
@@ -213,7 +218,7 @@ export const RestoreTaskSchema: GenMessage<RestoreTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 4);
 
 /**
- * Only for OffsiteNodeService.
+ * A participant's task in an offsite backup. Used only by OffsiteNodeService.
  *
  * @generated from message hypercore.v1.OffsiteTask
  */
@@ -241,7 +246,7 @@ export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 5);
 
 /**
- * The reports of all participants.
+ * Starts the next round of a multi-node backup or restore, and passes on the reports of all participants.
  *
  * @generated from message hypercore.v1.JointRound
  */
@@ -271,14 +276,15 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   isLast: boolean;
 
   /**
-   * Backup: ids of the participant's volumes.
+   * In a backup: ids of the participant's volumes.
    *
    * @generated from field: repeated string volumes = 2;
    */
   volumes: string[];
 
   /**
-   * Backup: the participant's clock during the pause, and the earliest time that the restore point can have.
+   * In a backup: the participant's clock while the workloads are paused, and the earliest time that the
+   * restore point can have.
    *
    * @generated from field: int64 clock_ms = 3;
    */
@@ -290,42 +296,46 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * Backup: at first, times of its volumes that are ahead of `clock_ms`; in the end, times of which all its volumes have a backup.
+   * In a backup: an early report lists the timestamps of the participant's volumes that are ahead of
+   * `clock_ms`. The last report lists the times for which all these volumes have a backup.
    *
    * @generated from field: repeated int64 times = 5;
    */
   times: bigint[];
 
   /**
-   * Backup: names of the nodes that store it.
+   * In a backup: names of the nodes that store the backup.
    *
    * @generated from field: repeated string nodes = 6;
    */
   nodes: string[];
 
   /**
-   * Restore: names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none.
+   * In a restore: names of the restored volumes, each with the name of the volume that keeps the replaced
+   * data; empty if there was no data.
    *
    * @generated from field: map<string, string> kept_as = 7;
    */
   keptAs: { [key: string]: string };
 
   /**
-   * Restore: why workloads do not serve afterwards, or have no backup of the restored data. Backup: what it may lack.
+   * In a restore: why workloads do not serve afterwards, or have no backup of the restored data. In a backup:
+   * data that may be missing.
    *
    * @generated from field: repeated string problems = 8;
    */
   problems: string[];
 
   /**
-   * Backup: before a pause, whether the participant may ask for another one; after its snapshots, whether it does.
+   * In a backup: before the workloads are paused, whether the participant might request another pause. After
+   * the snapshots, whether it does request one.
    *
    * @generated from field: bool retries = 9;
    */
   retries: boolean;
 
   /**
-   * Restore: one for each volume, once its workloads have stopped.
+   * In a restore: the participant's consent for each volume, sent once the volume's workloads have stopped.
    *
    * @generated from field: repeated hypercore.v1.RestoreOffer offers = 20;
    */
@@ -340,7 +350,8 @@ export const JointReportSchema: GenMessage<JointReport> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 7);
 
 /**
- * See `Offer` in agent/storage/volumes/core/restore_steps.ts.
+ * A primary's consent to restore a volume in place. See `Offer` in
+ * agent/storage/volumes/core/restore_steps.ts.
  *
  * @generated from message hypercore.v1.RestoreOffer
  */
@@ -412,7 +423,8 @@ export const RestoreOffer_ImageSchema: GenMessage<RestoreOffer_Image> = /*@__PUR
  */
 export const JointService: GenService<{
   /**
-   * Does the callee's part. Each order is answered by one report; see agent/storage/backups/joint_run.ts.
+   * Makes the callee take part in a backup or restore that spans several nodes. The callee answers each
+   * JointOrder with one JointReport; see agent/storage/backups/joint_run.ts.
    *
    * @generated from rpc hypercore.v1.JointService.TakePart
    */
@@ -422,7 +434,7 @@ export const JointService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Creates a deleted volume again on the callee, with its name and its number of copies.
+   * Recreates a deleted volume on the callee, with the same name and number of copies.
    *
    * @generated from rpc hypercore.v1.JointService.Recreate
    */

@@ -48,7 +48,8 @@ export type ReadLogsRequest = Message<"hypercore.v1.ReadLogsRequest"> & {
   untilMs?: bigint | undefined;
 
   /**
-   * Continues a followed stream that broke after `following`, without repeating lines. The other fields stay as they were.
+   * Resumes a followed stream that broke after `following`, without repeating lines. The other fields must be
+   * the same as in the first request.
    *
    * @generated from field: hypercore.v1.LogResumption resume = 6;
    */
@@ -141,14 +142,14 @@ export type LogsStart = Message<"hypercore.v1.LogsStart"> & {
   names: string[];
 
   /**
-   * Those of them that have no log on any node, such as replicas that wait for another service.
+   * The entries of `names` that have no log on any node, such as replicas that wait for another service.
    *
    * @generated from field: repeated string without_log = 2;
    */
   withoutLog: string[];
 
   /**
-   * Whether an application or a service was named, so that further names can appear.
+   * Whether the request named an application or a service, so that more names can appear later in the stream.
    *
    * @generated from field: bool is_group = 3;
    */
@@ -169,7 +170,7 @@ export const LogsStartSchema: GenMessage<LogsStart> = /*@__PURE__*/
  */
 export type LogLines = Message<"hypercore.v1.LogLines"> & {
   /**
-   * APP/SERVICE.N for a replica; for a workload, the name by which it was requested.
+   * APP/SERVICE.N for a replica. For a standalone workload, the name that the request used.
    *
    * @generated from field: string name = 1;
    */
@@ -188,7 +189,8 @@ export type LogLines = Message<"hypercore.v1.LogLines"> & {
   node: string;
 
   /**
-   * Bytes as the container wrote them; complete lines, except at the end of its log and for lines of more than 128 KiB.
+   * Bytes as the container wrote them. These are complete lines, except at the end of the log and for lines
+   * of more than 128 KiB.
    *
    * @generated from field: bytes data = 4;
    */
@@ -202,7 +204,7 @@ export type LogLines = Message<"hypercore.v1.LogLines"> & {
   writtenMs: bigint;
 
   /**
-   * For LogResumption. Its form may change.
+   * Opaque position in the log, to pass back in LogResumption. The format may change.
    *
    * @generated from field: string position = 6;
    */
@@ -217,7 +219,7 @@ export const LogLinesSchema: GenMessage<LogLines> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 4);
 
 /**
- * A node that has or may have lines which the response lacks.
+ * A node whose log lines are, or may be, missing from the response.
  *
  * @generated from message hypercore.v1.MissingLogs
  */
@@ -230,7 +232,7 @@ export type MissingLogs = Message<"hypercore.v1.MissingLogs"> & {
   node: string;
 
   /**
-   * Such as "the node is down".
+   * Why the lines are missing, such as "the node is down".
    *
    * @generated from field: string reason = 2;
    */
@@ -339,7 +341,7 @@ export type NodeLog = Message<"hypercore.v1.NodeLog"> & {
   applicationId: string;
 
   /**
-   * No line is older.
+   * When the log was created. No line in the log is older.
    *
    * @generated from field: int64 created_ms = 4;
    */
@@ -368,9 +370,10 @@ export const NodeLogSchema: GenMessage<NodeLog> = /*@__PURE__*/
  */
 export const LogService: GenService<{
   /**
-   * Sends `start`, then the existing lines of all reachable nodes in the order of time. With `follow`, it then sends `following`, and
-   * new lines as they arrive, also of replicas that start later. It ends at `until_ms`, or when all that was named has been removed
-   * or has ended for good. `missing` can come at any time after `start`. Fails with `not_found` for an unknown name.
+   * Sends `start`, then the existing lines of all reachable nodes in chronological order. With `follow`, it
+   * then sends `following`, and new lines as they arrive, including lines of replicas that start later. The
+   * stream ends at `until_ms`, or when all requested workloads have been removed or have exited permanently.
+   * `missing` can come at any time after `start`. Fails with `not_found` for an unknown name.
    *
    * @generated from rpc hypercore.v1.LogService.Read
    */
@@ -383,7 +386,7 @@ export const LogService: GenService<{
   serviceDesc(file_hypercore_v1_log, 0);
 
 /**
- * Offered only to the other nodes, which read the listed logs with WorkloadService.StreamLogs.
+ * Lists the logs on one node. Only for other nodes, which then read the logs with WorkloadService.StreamLogs.
  *
  * @generated from service hypercore.v1.NodeLogService
  */

@@ -21,14 +21,16 @@ export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
  */
 export type CheckRequest = Message<"hypercore.v1.CheckRequest"> & {
   /**
-   * Only the line of this application, or of the workload with this name, and the firewalls in its way; all findings by default.
+   * Limits the findings to the application or workload with this name, and to the firewalls that block it.
+   * All findings by default.
    *
    * @generated from field: string application = 1;
    */
   application: string;
 
   /**
-   * Whether each node starts a trial container, unless it has done so within a minute. Ignored with an application.
+   * Whether each node starts a test container, unless it has done so within the last minute. Ignored if
+   * `application` is set.
    *
    * @generated from field: bool tries_containers = 20;
    */
@@ -86,14 +88,15 @@ export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
   findings: Finding[];
 
   /**
-   * For all that the request asks about and the token may see. Absent from ListForecasts, and from version 0.4.0.
+   * Summary for everything that the request asks about and the token may see. Absent from ListForecasts, and
+   * from version 0.4.0.
    *
    * @generated from field: hypercore.v1.Answers answers = 2;
    */
   answers?: Answers | undefined;
 
   /**
-   * The same for each of these applications, by name.
+   * A separate summary for each application, by name.
    *
    * @generated from field: map<string, hypercore.v1.Answers> applications = 3;
    */
@@ -137,7 +140,8 @@ export type Answers = Message<"hypercore.v1.Answers"> & {
   backup?: Answer | undefined;
 
   /**
-   * The earliest among the times of each volume's last backup, milliseconds since the epoch; zero if no backup is known.
+   * Time of the oldest among the latest backups of all volumes, in milliseconds since the epoch; zero if no
+   * backup is known.
    *
    * @generated from field: double backup_at_ms = 4;
    */
@@ -197,7 +201,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   topic: string;
 
   /**
-   * Name of the node, application, workload, volume or domain; a floating address, or "command"; "cluster" for all of them.
+   * Name of the node, application, workload, volume or domain. For ingress, a floating address or "command".
+   * "cluster" if the finding concerns the whole cluster.
    *
    * @generated from field: string subject = 3;
    */
@@ -216,15 +221,17 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   remedy: string;
 
   /**
-   * The worst that the death of one node causes: "serves", "returns" (by itself), "waits" (for its node or an operator) or "lost"
-   * (data); "down" if it does not run now, "unhealthy" if it runs without a healthy replica. Empty for other topics.
+   * The worst outcome for the subject if any one node dies: "serves", "returns" (recovers automatically),
+   * "waits" (for the node or an operator) or "lost" (data is lost). "down" if the subject is not running now,
+   * "unhealthy" if it runs without a healthy replica. Empty for other topics.
    *
    * @generated from field: string outcome = 6;
    */
   outcome: string;
 
   /**
-   * With the outcomes "returns" and "waits": the most changes that a restore from backups loses, as a duration.
+   * With the outcomes "returns" and "waits": the longest period of changes that a restore from backups could
+   * lose, in milliseconds.
    *
    * @generated from field: uint64 max_loss_ms = 7;
    */
@@ -238,21 +245,23 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   commands: string[];
 
   /**
-   * If it is an effect of a node's failure: the topic and subject of the finding about that node, such as "unreachable n1".
+   * If this finding results from a node's failure: the topic and subject of the finding about that node, such
+   * as "unreachable n1".
    *
    * @generated from field: string cause = 9;
    */
   cause: string;
 
   /**
-   * What it has in common with like findings about other subjects. Absent if that is its text and remedy.
+   * Generic wording, by which similar findings about different subjects are grouped. Absent if that is the
+   * same as `text` and `remedy`.
    *
    * @generated from field: hypercore.v1.FindingSummary summary = 10;
    */
   summary?: FindingSummary | undefined;
 
   /**
-   * Whether it says what a failure would cost, and not what is wrong now.
+   * Whether the finding predicts the effect of a future failure, rather than describing a current problem.
    *
    * @generated from field: bool is_forecast = 11;
    */
@@ -266,7 +275,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   probedAtMs: number;
 
   /**
-   * Whether the owner should know of it although its status is "ok", such as a node that was declared lost.
+   * Whether to show the finding to the owner although the status is "ok", as for a node that was declared
+   * lost.
    *
    * @generated from field: bool is_note = 13;
    */
@@ -318,7 +328,7 @@ export const GetOutageRequestSchema: GenMessage<GetOutageRequest> = /*@__PURE__*
   messageDesc(file_hypercore_v1_loss, 8);
 
 /**
- * Empty while all members are live.
+ * The nodes that are currently down. Empty while all members are live.
  *
  * @generated from message hypercore.v1.Outage
  */
@@ -351,7 +361,7 @@ export type DownNode = Message<"hypercore.v1.DownNode"> & {
   name: string;
 
   /**
-   * Whether its agent was stopped on purpose. Its containers may still run.
+   * Whether the node's agent was stopped on purpose. The node's containers may still be running.
    *
    * @generated from field: bool is_stopped = 3;
    */
@@ -383,7 +393,7 @@ export const GetRebootStateRequestSchema: GenMessage<GetRebootStateRequest> = /*
  */
 export type RebootState = Message<"hypercore.v1.RebootState"> & {
   /**
-   * The members, including those that are shut down, and how many of them the called node reaches.
+   * Number of members, including those that are shut down, and how many of them the called node reaches.
    *
    * @generated from field: uint32 member_count = 1;
    */
@@ -426,7 +436,7 @@ export type PendingFailback = Message<"hypercore.v1.PendingFailback"> & {
   node: string;
 
   /**
-   * When its last move is due, by the home node's clock; milliseconds since the epoch.
+   * When the last move of the failback is due, by the home node's clock; milliseconds since the epoch.
    *
    * @generated from field: double due_at_ms = 3;
    */
@@ -445,7 +455,7 @@ export const PendingFailbackSchema: GenMessage<PendingFailback> = /*@__PURE__*/
  */
 export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
   /**
-   * Names or ids.
+   * Names or ids of the nodes that would be declared lost.
    *
    * @generated from field: repeated string nodes = 1;
    */
@@ -469,7 +479,8 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
   nodes: LostNode[];
 
   /**
-   * Whether the other members are no majority. The lost nodes may then be serving if they are only cut off.
+   * Whether the remaining members are not a majority. In that case, the lost nodes may still be serving if
+   * they are only partitioned.
    *
    * @generated from field: bool overrides_majority = 2;
    */
@@ -493,7 +504,7 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
   lostBackups: string[];
 
   /**
-   * What else the operator should know about the data with which the volumes continue.
+   * Additional warnings for the operator about the data from which the volumes are recovered.
    *
    * @generated from field: repeated string warnings = 6;
    */
@@ -544,28 +555,30 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
   name: string;
 
   /**
-   * Time of the backup with which it continues; zero if there is none.
+   * Time of the backup from which the volume is restored; zero if there is none.
    *
    * @generated from field: int64 restore_at_ms = 3;
    */
   restoreAtMs: bigint;
 
   /**
-   * Name of the node that has received it in an undecided move, and keeps it. Without this and a backup, its data is gone.
+   * Name of the node that received the volume in an interrupted move, and will keep it. If this is empty and
+   * there is no backup, the data is gone.
    *
    * @generated from field: string moved_to = 4;
    */
   movedTo: string;
 
   /**
-   * Whether the backup is the one at the offsite target.
+   * Whether the volume is restored from the offsite target.
    *
    * @generated from field: bool is_offsite = 5;
    */
   isOffsite: boolean;
 
   /**
-   * Name of the node with whose copy it continues. With restore_at_ms, that copy is outdated, and has the data of that time.
+   * Name of the node whose mirror copy replaces the lost volume. If restore_at_ms is also set, that copy is
+   * outdated, and has the data of that time.
    *
    * @generated from field: string mirror = 6;
    */
@@ -584,21 +597,21 @@ export const LostVolumeSchema: GenMessage<LostVolume> = /*@__PURE__*/
  */
 export type LostWorkload = Message<"hypercore.v1.LostWorkload"> & {
   /**
-   * Its name, or else its id.
+   * The workload's name, or its id if it has no name.
    *
    * @generated from field: string name = 1;
    */
   name: string;
 
   /**
-   * Why it is not started again, with the way out; empty if it is.
+   * Why the workload cannot be restarted, and what to do about it; empty if it will be restarted.
    *
    * @generated from field: string obstacle = 2;
    */
   obstacle: string;
 
   /**
-   * Names of its volumes that begin empty.
+   * Names of the workload's volumes that will start empty.
    *
    * @generated from field: repeated string empty_volumes = 3;
    */
@@ -617,14 +630,15 @@ export const LostWorkloadSchema: GenMessage<LostWorkload> = /*@__PURE__*/
  */
 export type DeclareLostRequest = Message<"hypercore.v1.DeclareLostRequest"> & {
   /**
-   * Names or ids.
+   * Names or ids of the nodes to declare lost.
    *
    * @generated from field: repeated string nodes = 1;
    */
   nodes: string[];
 
   /**
-   * Ids of the volumes that may be given up without a backup. The call is refused if there are others.
+   * Ids of the volumes without a backup whose data the operator agrees to discard. The call fails if any
+   * other volume would lose its data.
    *
    * @generated from field: repeated string gone_volume_ids = 2;
    */
@@ -648,7 +662,7 @@ export type LossStep = Message<"hypercore.v1.LossStep"> & {
   text: string;
 
   /**
-   * Whether the step has failed. The others continue.
+   * Whether this step has failed. The remaining steps still run.
    *
    * @generated from field: bool failed = 2;
    */
@@ -667,28 +681,29 @@ export const LossStepSchema: GenMessage<LossStep> = /*@__PURE__*/
  */
 export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
   /**
-   * Digests of images, of which the callee reports those that it has.
+   * Image digests to look for. The callee reports which of these images it has.
    *
    * @generated from field: repeated string image_digests = 1;
    */
   imageDigests: string[];
 
   /**
-   * Ids of members whose ports the callee tries.
+   * Ids of the members to whose ports the callee tries to connect.
    *
    * @generated from field: repeated string peer_ids = 2;
    */
   peerIds: string[];
 
   /**
-   * Paths that workloads mount from whichever node runs them; "app:NAME:/PATH" for those of an application.
+   * Host paths to check on the callee, which workloads mount from whichever node runs them. The paths of an
+   * application have the form "app:NAME:/PATH".
    *
    * @generated from field: repeated string paths = 10;
    */
   paths: string[];
 
   /**
-   * Whether the callee starts a trial container.
+   * Whether the callee starts a test container.
    *
    * @generated from field: bool tries_container = 20;
    */
@@ -712,7 +727,8 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   nowMs: bigint;
 
   /**
-   * Of the fuller one of the file systems with containers and with the data directory.
+   * Free and total space of the file system with the containers or the one with the data directory, whichever
+   * is fuller.
    *
    * @generated from field: uint64 disk_free_bytes = 2;
    */
@@ -731,7 +747,8 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   diskReserve: number;
 
   /**
-   * Of the file system with the smallest share of free inodes; zeros if none has a limit.
+   * Free and total inodes of the file system with the smallest share of free inodes; zero if no file system
+   * has an inode limit.
    *
    * @generated from field: double free_inodes = 90;
    */
@@ -743,14 +760,15 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   totalInodes: number;
 
   /**
-   * Of the mounted copies that do not give the space of deleted files back, by their ids.
+   * Space usage, by id, of the mounted volume copies that do not return the space of deleted files to the
+   * host.
    *
    * @generated from field: map<string, hypercore.v1.DeletedSpace> deleted_space = 92;
    */
   deletedSpace: { [key: string]: DeletedSpace };
 
   /**
-   * Whether it reschedules workloads also without a majority.
+   * Whether the node reschedules workloads even without a majority.
    *
    * @generated from field: bool needs_no_majority = 5;
    */
@@ -762,7 +780,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   hasRestic: boolean;
 
   /**
-   * Why it takes no workloads; empty if it does.
+   * Why the node accepts no workloads; empty if it accepts them.
    *
    * @generated from field: string refusal = 7;
    */
@@ -779,28 +797,28 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   closedPorts: ClosedPort[];
 
   /**
-   * Paths to some members, probed for this call; none without peer_ids.
+   * Results of tunnel probes to some members, made for this call. Empty if the request has no peer_ids.
    *
    * @generated from field: repeated hypercore.v1.TunnelPath tunnel_paths = 10;
    */
   tunnelPaths: TunnelPath[];
 
   /**
-   * Why its end of the tunnel does not work; empty if it does.
+   * Why the tunnel does not work on this node; empty if it works.
    *
    * @generated from field: string tunnel_failure = 11;
    */
   tunnelFailure: string;
 
   /**
-   * Host ports of workloads that it cannot open, each with the reason.
+   * Host ports of workloads that the node cannot open, each with the reason.
    *
    * @generated from field: repeated string port_failures = 12;
    */
   portFailures: string[];
 
   /**
-   * Published ports, such as "80" or "53/udp", whose workloads on it are not known to listen on IPv6.
+   * Published ports, such as "80" or "53/udp", whose workloads on this node are not known to listen on IPv6.
    *
    * @generated from field: repeated string ipv4_only_ports = 14;
    */
@@ -814,56 +832,57 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   closedUdpPorts: ClosedPort[];
 
   /**
-   * Ranges of workloads' addresses that its machine or another node uses differently.
+   * Workload address ranges that conflict with other uses on this machine or on another node.
    *
    * @generated from field: repeated hypercore.v1.AddressClash address_clashes = 20;
    */
   addressClashes: AddressClash[];
 
   /**
-   * Whether it cannot store a new copy of a mirrored volume.
+   * Whether the node cannot store a new copy of a mirrored volume.
    *
    * @generated from field: bool refuses_copies = 30;
    */
   refusesCopies: boolean;
 
   /**
-   * What its programs lack for the copies that it has; empty if nothing.
+   * What the node's installed programs lack to serve the existing copies of mirrored volumes; empty if
+   * nothing is missing.
    *
    * @generated from field: string copy_defect = 31;
    */
   copyDefect: string;
 
   /**
-   * Those of the paths at which it has no files that it allows.
+   * The paths from the request at which the node has no files that workloads may mount.
    *
    * @generated from field: repeated string empty_paths = 51;
    */
   emptyPaths: string[];
 
   /**
-   * IP addresses of its machine, and the one that it announces.
+   * IP addresses of the machine, and the address that the node advertises.
    *
    * @generated from field: repeated string addresses = 21;
    */
   addresses: string[];
 
   /**
-   * What is nearly used up on it, or in its cluster.
+   * Resources of the node or the cluster that are nearly exhausted.
    *
    * @generated from field: repeated hypercore.v1.LimitUse limits = 22;
    */
   limits: LimitUse[];
 
   /**
-   * Why its trial container does not run, with the way out; empty if nothing is known against it.
+   * Why the node's test container does not run, and how to fix that; empty if no failure is known.
    *
    * @generated from field: string trial_failure = 60;
    */
   trialFailure: string;
 
   /**
-   * Version of its restic if that is too old.
+   * The installed version of restic, if that version is too old.
    *
    * @generated from field: string old_restic = 61;
    */
@@ -877,7 +896,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   freeMemoryMib?: number | undefined;
 
   /**
-   * Memory that its workloads use, by their ids.
+   * Memory that each workload on the node uses, in MiB, by workload id.
    *
    * @generated from field: map<string, uint32> used_memory_mib = 71;
    */
@@ -889,7 +908,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   replacedMounts: WorkloadMount[];
 
   /**
-   * Ids of its volumes that are plain directories, and are not on its disk.
+   * Ids of the node's plain-directory volumes that are missing from the disk.
    *
    * @generated from field: repeated string missing_volume_ids = 100;
    */
@@ -926,7 +945,7 @@ export const WorkloadMountSchema: GenMessage<WorkloadMount> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 23);
 
 /**
- * What the space of a volume's copy is taken by.
+ * How much space in a volume's copy is taken by deleted files, and how much by live data.
  *
  * @generated from message hypercore.v1.DeletedSpace
  */
@@ -997,7 +1016,7 @@ export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
  */
 export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
   /**
-   * Lacks its subject, the node.
+   * Describes the address conflict. The text omits the grammatical subject, which is the node.
    *
    * @generated from field: string text = 1;
    */
@@ -1043,14 +1062,14 @@ export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
  */
 export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequest"> & {
   /**
-   * Times of the backups, by volume id.
+   * Time of the backup to restore, by volume id.
    *
    * @generated from field: map<string, int64> at_ms = 1;
    */
   atMs: { [key: string]: bigint };
 
   /**
-   * Ids of the volumes whose backup is the one at the offsite target.
+   * Ids of the volumes to restore from the offsite target.
    *
    * @generated from field: repeated string offsite_ids = 2;
    */
@@ -1082,7 +1101,7 @@ export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse
  */
 export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
   /**
-   * Ids of the senders.
+   * Ids of the source nodes of the moves.
    *
    * @generated from field: repeated string node_ids = 1;
    */
@@ -1118,7 +1137,7 @@ export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE_
  */
 export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
   /**
-   * Id of the workload, and of the node that has sent it.
+   * Id of the moved workload, and of the node that it came from.
    *
    * @generated from field: string id = 1;
    */
@@ -1154,7 +1173,7 @@ export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
  */
 export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
   /**
-   * As in ReceivedMove.
+   * Identify the move, as in ReceivedMove.
    *
    * @generated from field: string id = 1;
    */
@@ -1171,7 +1190,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
   volumeIds: string[];
 
   /**
-   * Whether the volumes continue with the callee's copies. Otherwise these are set aside.
+   * Whether the callee's copies become the current data of the volumes. Otherwise the copies are set aside.
    *
    * @generated from field: bool is_kept = 4;
    */
@@ -1216,7 +1235,8 @@ export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE_
  */
 export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
   /**
-   * Encoded stamps by the id of the copy; see runtime/mirror/stamp.ts. A copy without one is left out.
+   * Encoded stamps, which say how recent each copy is, by copy id; see runtime/mirror/stamp.ts. Copies
+   * without a stamp are left out.
    *
    * @generated from field: map<string, string> stamps = 1;
    */
@@ -1238,7 +1258,8 @@ export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_loss, 36);
 
 /**
- * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.
+ * Forecasts the effects of losing a node, and recovers from such a loss. Implemented in
+ * agent/operations/loss/loss_service.ts.
  *
  * @generated from service hypercore.v1.LossService
  */
@@ -1254,8 +1275,8 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Returns the findings of Check that say what is wrong now, with probes that are up to an hour old. A token with a scope gets those
-   * about its own workloads, and about unreachable nodes.
+   * Returns the findings of Check that describe current problems, using probes that are up to an hour old. A
+   * token with a scope gets only the findings about workloads in that scope, and about unreachable nodes.
    *
    * @generated from rpc hypercore.v1.LossService.ListFindings
    */
@@ -1305,7 +1326,8 @@ export const LossService: GenService<{
     output: typeof LossPlanSchema;
   },
   /**
-   * Gives up nodes that will not return, and continues their workloads on the others. Can be repeated after an interruption.
+   * Declares nodes permanently lost, and restarts their workloads on the remaining nodes. Can be repeated
+   * after an interruption.
    *
    * @generated from rpc hypercore.v1.LossService.DeclareLost
    */
@@ -1332,7 +1354,8 @@ export const LossPeerService: GenService<{
     output: typeof NodeProbeSchema;
   },
   /**
-   * Restores volumes whose holder was declared lost on the callee. Ends when they can be mounted.
+   * Restores, on the callee, volumes whose primary was declared lost. Returns when the volumes can be
+   * mounted.
    *
    * @generated from rpc hypercore.v1.LossPeerService.RestoreAbandoned
    */
@@ -1342,7 +1365,7 @@ export const LossPeerService: GenService<{
     output: typeof RestoreAbandonedResponseSchema;
   },
   /**
-   * Returns the undecided moves to the callee, of whose volumes it has complete copies.
+   * Returns the interrupted moves to the callee for which the callee has complete copies of the volumes.
    *
    * @generated from rpc hypercore.v1.LossPeerService.ListMoves
    */
@@ -1352,7 +1375,8 @@ export const LossPeerService: GenService<{
     output: typeof ListMovesResponseSchema;
   },
   /**
-   * Ends such a move after its sender was declared lost. Ends when the workload is started again or removed.
+   * Resolves an interrupted move after the source node was declared lost. Returns when the workload has been
+   * restarted or removed.
    *
    * @generated from rpc hypercore.v1.LossPeerService.EndMove
    */

@@ -15,7 +15,7 @@ export const file_hypercore_v1_member: GenFile = /*@__PURE__*/
   fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJInQKDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDEhcKD3ZpcnR1YWxfbmV0d29yaxgDIAEoCRIrCgdmdXJ0aGVyGAQgAygLMhouaHlwZXJjb3JlLnYxLlN1Ym5ldFJlY29yZCJSCg1TdWJuZXRSZXF1ZXN0EgwKBHBvb2wYASABKAkSDgoGcHJlZml4GAIgASgNEg4KBnJvdXRlcxgDIAMoCRITCgt3aWRlX3JvdXRlcxgEIAMoCSJDCg9Kb2luVG9rZW5SZWNvcmQSCwoDa2V5GAEgASgMEhUKDWV4cGlyZXNfYXRfbXMYAiABKAMSDAoEdXNlcxgDIAEoDSIlChJKb2luVG9rZW5Vc2VSZWNvcmQSDwoHbm9kZV9pZBgBIAEoCSJECgtDbHVzdGVyS2V5cxIPCgd2ZXJzaW9uGAEgASgEEg8KB3NlY3JldHMYAiADKAwSEwoLZ29zc2lwX2tleXMYAyADKAwimgIKCENhbGxCYWNrEgwKBGhvc3QYASABKAkSKgoFcG9ydHMYAiADKAsyGy5oeXBlcmNvcmUudjEuQ2FsbEJhY2suUG9ydBpFCgRQb3J0Ei8KB3B1cnBvc2UYASABKA4yHi5oeXBlcmNvcmUudjEuQ2FsbEJhY2suUHVycG9zZRIMCgRwb3J0GAIgASgNIowBCgdQdXJwb3NlEhcKE1BVUlBPU0VfVU5TUEVDSUZJRUQQABIWChJQVVJQT1NFX0dPU1NJUF9UQ1AQARIWChJQVVJQT1NFX0dPU1NJUF9VRFAQAhIPCgtQVVJQT1NFX0hPUBADEhIKDlBVUlBPU0VfVFVOTkVMEAQSEwoPUFVSUE9TRV9NSVJST1JTEAUivQIKDEVucm9sUmVxdWVzdBIPCgdub2RlX2lkGAEgASgJEhEKCW5vZGVfbmFtZRgCIAEoCRIQCghpZGVudGl0eRgDIAEoDBIQCgh0b2tlbl9pZBgEIAEoCRITCgt0b2tlbl9wcm9vZhgFIAEoDBIWCg5yZWNvcmRzX2RpZ2VzdBgGIAEoBhIUCgxrZXlzX3ZlcnNpb24YByABKAQSEwoLa2V5c19kaWdlc3QYCCABKAYSKwoGc3VibmV0GAkgASgLMhsuaHlwZXJjb3JlLnYxLlN1Ym5ldFJlcXVlc3QSEAoIcHJvdG9jb2wYCiABKA0SEwoLaW5zdGFuY2VfaWQYCyABKAkSKQoJY2FsbF9iYWNrGBQgASgLMhYuaHlwZXJjb3JlLnYxLkNhbGxCYWNrEg4KBmRpYWxlZBgVIAEoCSKqAwoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyEioKBnN1Ym5ldBgIIAEoCzIaLmh5cGVyY29yZS52MS5TdWJuZXRSZWNvcmQSFAoMc3VibmV0X2Vycm9yGAkgASgJEhAKCHJlZGlyZWN0GBQgASgJEjQKDGNsb3NlZF9wb3J0cxgVIAMoDjIeLmh5cGVyY29yZS52MS5DYWxsQmFjay5QdXJwb3NlEhEKCXNlZW5faG9zdBgWIAEoCRouCgZNZW1iZXISDwoHbm9kZV9pZBgBIAEoCRITCgtlbnJvbGxlZF9ieRgCIAMoCWIGcHJvdG8z", [file_hypercore_v1_record]);
 
 /**
- * Value of the record "member/ID": the node may call the others.
+ * Value of the record "member/ID", which authorizes that node to call the other nodes.
  *
  * @generated from message hypercore.v1.MemberRecord
  */
@@ -26,7 +26,7 @@ export type MemberRecord = Message<"hypercore.v1.MemberRecord"> & {
   name: string;
 
   /**
-   * Id of the join token with which it was enrolled; empty for the first node of a cluster.
+   * Id of the join token with which the node was enrolled; empty for the first node of a cluster.
    *
    * @generated from field: string join_token = 2;
    */
@@ -48,7 +48,7 @@ export const MemberRecordSchema: GenMessage<MemberRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 0);
 
 /**
- * Value of the record "denied/ID": the node was revoked, for good.
+ * Value of the record "denied/ID", which says that the node is permanently revoked.
  *
  * @generated from message hypercore.v1.DenialRecord
  */
@@ -80,21 +80,23 @@ export type SubnetRecord = Message<"hypercore.v1.SubnetRecord"> & {
   cidr: string;
 
   /**
-   * Milliseconds since the epoch. Of two claims that overlap, the older one wins.
+   * When the subnet was claimed, in milliseconds since the epoch. Of two claims that overlap, the older one
+   * wins.
    *
    * @generated from field: int64 since_ms = 2;
    */
   sinceMs: bigint;
 
   /**
-   * Of a claim: the IPv4 network of the node's virtual addresses; empty for 10.127.0.0/16.
+   * In a node's claim: the IPv4 network of the node's virtual addresses; empty for 10.127.0.0/16.
    *
    * @generated from field: string virtual_network = 3;
    */
   virtualNetwork: string;
 
   /**
-   * Of a claim: the subnets that the node has taken when its addresses ran out, with cidr and since_ms. Each loses to any first subnet.
+   * In a node's claim: additional subnets that the node took when it ran out of addresses, with only cidr and
+   * since_ms set. In a conflict, an additional subnet loses to any node's first subnet.
    *
    * @generated from field: repeated hypercore.v1.SubnetRecord further = 4;
    */
@@ -109,13 +111,13 @@ export const SubnetRecordSchema: GenMessage<SubnetRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 2);
 
 /**
- * What a node that joins needs of its subnet.
+ * A joining node's requirements for the subnet of its workloads.
  *
  * @generated from message hypercore.v1.SubnetRequest
  */
 export type SubnetRequest = Message<"hypercore.v1.SubnetRequest"> & {
   /**
-   * IPv4 network; empty for the cluster's pool.
+   * IPv4 network from which to allocate the subnet; empty for the cluster's pool.
    *
    * @generated from field: string pool = 1;
    */
@@ -129,14 +131,14 @@ export type SubnetRequest = Message<"hypercore.v1.SubnetRequest"> & {
   prefix: number;
 
   /**
-   * IPv4 networks to which the node has routes. Its subnet must not overlap them.
+   * IPv4 networks to which the node has routes. The subnet must not overlap them.
    *
    * @generated from field: repeated string routes = 3;
    */
   routes: string[];
 
   /**
-   * Further ones, which its subnet overlaps only if there is no other.
+   * More routed networks, which the subnet may overlap only if no other subnet is free.
    *
    * @generated from field: repeated string wide_routes = 4;
    */
@@ -151,27 +153,28 @@ export const SubnetRequestSchema: GenMessage<SubnetRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 3);
 
 /**
- * Value of the sealed record "join-token/ID".
+ * Value of the encrypted record "join-token/ID".
  *
  * @generated from message hypercore.v1.JoinTokenRecord
  */
 export type JoinTokenRecord = Message<"hypercore.v1.JoinTokenRecord"> & {
   /**
-   * HKDF-SHA-256 of the token's secret, which both ends prove.
+   * Key derived from the token's secret with HKDF-SHA-256. Both the joining node and the member prove that
+   * they know this key.
    *
    * @generated from field: bytes key = 1;
    */
   key: Uint8Array;
 
   /**
-   * Milliseconds since the epoch.
+   * When the token expires, in milliseconds since the epoch.
    *
    * @generated from field: int64 expires_at_ms = 2;
    */
   expiresAtMs: bigint;
 
   /**
-   * Maximum number of nodes.
+   * Maximum number of nodes that can join with the token.
    *
    * @generated from field: uint32 uses = 3;
    */
@@ -186,7 +189,8 @@ export const JoinTokenRecordSchema: GenMessage<JoinTokenRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 4);
 
 /**
- * Value of the record "join-token/ID/N": the use with number N, from 0.
+ * Value of the record "join-token/ID/N", which says which node made use number N of the token, counted from
+ * 0.
  *
  * @generated from message hypercore.v1.JoinTokenUseRecord
  */
@@ -205,13 +209,14 @@ export const JoinTokenUseRecordSchema: GenMessage<JoinTokenUseRecord> = /*@__PUR
   messageDesc(file_hypercore_v1_member, 5);
 
 /**
- * Keys that every member has, the current one first.
+ * The keys that all members share. In each list, the current key comes first.
  *
  * @generated from message hypercore.v1.ClusterKeys
  */
 export type ClusterKeys = Message<"hypercore.v1.ClusterKeys"> & {
   /**
-   * Rises with each rotation of the secrets; the highest version applies, then the highest digest of the current secret.
+   * Increases with each rotation of the secrets. The keys with the highest version win, and the highest
+   * digest of the current secret breaks a tie.
    *
    * @generated from field: uint64 version = 1;
    */
@@ -236,20 +241,21 @@ export const ClusterKeysSchema: GenMessage<ClusterKeys> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 6);
 
 /**
- * Where a node that joins listens while it waits for the response. The member tries these ports before it enrols the node.
+ * The address and ports on which a joining node listens while it waits for the response. The member checks
+ * that it can reach these ports before it enrols the node.
  *
  * @generated from message hypercore.v1.CallBack
  */
 export type CallBack = Message<"hypercore.v1.CallBack"> & {
   /**
-   * IP address that the node will announce.
+   * IP address that the joining node will advertise.
    *
    * @generated from field: string host = 1;
    */
   host: string;
 
   /**
-   * Of several with one purpose, the first counts.
+   * Ports to check. If several have the same purpose, only the first is used.
    *
    * @generated from field: repeated hypercore.v1.CallBack.Port ports = 2;
    */
@@ -350,29 +356,31 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
   identity: Uint8Array;
 
   /**
-   * Empty for a node that is a member and needs the current keys.
+   * Id of the join token. Empty for a node that is already a member and only needs the current keys.
    *
    * @generated from field: string token_id = 4;
    */
   tokenId: string;
 
   /**
-   * Proof of the token.
+   * Proof that the node knows the join token's secret.
    *
    * @generated from field: bytes token_proof = 5;
    */
   tokenProof: Uint8Array;
 
   /**
-   * Digest of the node's own records below "member/" and "denied/", as of all records in ListVersionsResponse.
+   * Digest of the records below "member/" and "denied/" that the requesting node has, computed like
+   * ListVersionsResponse.digest.
    *
    * @generated from field: fixed64 records_digest = 6;
    */
   recordsDigest: bigint;
 
   /**
-   * The node's own keys, so that the member can ask in turn if they are later. keys_digest: the first eight bytes of the SHA-256 of the
-   * current secret, as a little-endian number.
+   * Version and digest of the requesting node's cluster keys, so that the member can fetch these keys if they
+   * are newer. keys_digest is the first eight bytes of the SHA-256 of the current secret, as a little-endian
+   * number.
    *
    * @generated from field: uint64 keys_version = 7;
    */
@@ -384,28 +392,28 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
   keysDigest: bigint;
 
   /**
-   * Only with a token.
+   * Requirements for the node's subnet. Set only when joining with a token.
    *
    * @generated from field: hypercore.v1.SubnetRequest subnet = 9;
    */
   subnet?: SubnetRequest | undefined;
 
   /**
-   * Version of the messages between agents that the node speaks.
+   * Version of the protocol between agents that the node speaks.
    *
    * @generated from field: uint32 protocol = 10;
    */
   protocol: number;
 
   /**
-   * Random id of this run of the node's agent; only without a token.
+   * Random id of the current run of the node's agent. Set only in a request without a token.
    *
    * @generated from field: string instance_id = 11;
    */
   instanceId: string;
 
   /**
-   * Only with a token.
+   * Ports that the member should check. Set only when joining with a token.
    *
    * @generated from field: hypercore.v1.CallBack call_back = 20;
    */
@@ -431,7 +439,8 @@ export const EnrolRequestSchema: GenMessage<EnrolRequest> = /*@__PURE__*/
  */
 export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   /**
-   * "version", "token", "identity", "denied", "clone" or "not-enrolled"; empty if the request was granted.
+   * Why the request was rejected: "version", "token", "identity", "denied", "clone" or "not-enrolled". Empty
+   * if it was granted.
    *
    * @generated from field: string refusal = 1;
    */
@@ -458,7 +467,8 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   keys?: ClusterKeys | undefined;
 
   /**
-   * Those below "member/" and "denied/", unless the node has the same. For a node that joins also its subnet and the pool.
+   * The records below "member/" and "denied/", unless the requesting node already has the same. A joining
+   * node also gets the records of its subnet and of the subnet pool.
    *
    * @generated from field: repeated hypercore.v1.Record records = 6;
    */
@@ -472,7 +482,8 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   members: EnrolResponse_Member[];
 
   /**
-   * For a node that joins: its subnet, or why there is none for it. In that case it was not enrolled, and receives no keys.
+   * For a joining node: the subnet that was allocated, or why none could be. Without a subnet, the node was
+   * not enrolled and receives no keys.
    *
    * @generated from field: hypercore.v1.SubnetRecord subnet = 8;
    */
@@ -484,21 +495,23 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   subnetError: string;
 
   /**
-   * The address that the member announces, as host:port, if the node has dialed another one. It was not enrolled, and asks there again.
+   * The member's advertised address as host:port, if the node has dialed a different address. The node was
+   * then not enrolled, and repeats the request at this address.
    *
    * @generated from field: string redirect = 20;
    */
   redirect: string;
 
   /**
-   * Ports that did not answer the call-back. With one of gossip or hops, the node was not enrolled.
+   * The ports of the joining node that the member could not reach. If a gossip port or the port for forwarded
+   * requests (PURPOSE_HOP) is among them, the node was not enrolled.
    *
    * @generated from field: repeated hypercore.v1.CallBack.Purpose closed_ports = 21;
    */
   closedPorts: CallBack_Purpose[];
 
   /**
-   * IP address from which the request came; only after a call-back.
+   * IP address from which the request came. Set only if the member has checked the node's ports.
    *
    * @generated from field: string seen_host = 22;
    */
@@ -522,7 +535,7 @@ export type EnrolResponse_Member = Message<"hypercore.v1.EnrolResponse.Member"> 
   nodeId: string;
 
   /**
-   * The nodes that enrolled it; empty if unknown.
+   * Ids of the nodes that enrolled this member; empty if unknown.
    *
    * @generated from field: repeated string enrolled_by = 2;
    */

@@ -26,14 +26,14 @@ export type SetVolumeRequest = Message<"hypercore.v1.SetVolumeRequest"> & {
   name: string;
 
   /**
-   * 1 for no mirrors, 2 or 3 for mirrors; zero for no change.
+   * New number of copies: 1 for no mirrors, 2 or 3 for mirrors; zero for no change.
    *
    * @generated from field: uint32 copies = 2;
    */
   copies: number;
 
   /**
-   * Zero for no change.
+   * New size of the volume; zero for no change.
    *
    * @generated from field: uint64 size_bytes = 3;
    */
@@ -47,7 +47,8 @@ export type SetVolumeRequest = Message<"hypercore.v1.SetVolumeRequest"> & {
   minCopies: number;
 
   /**
-   * Whether it is a disk image even without mirrors; absent for no change.
+   * Whether to store the volume as a disk image, which supports snapshots, even without mirrors; absent for
+   * no change.
    *
    * @generated from field: optional bool snapshots = 5;
    */
@@ -73,7 +74,7 @@ export type SetVolumeResponse = Message<"hypercore.v1.SetVolumeResponse"> & {
   names: string[];
 
   /**
-   * The value from the request.
+   * Echoes SetVolumeRequest.min_copies.
    *
    * @generated from field: uint32 min_copies = 2;
    */
@@ -137,7 +138,7 @@ export const GetDefaultCopiesRequestSchema: GenMessage<GetDefaultCopiesRequest> 
   messageDesc(file_hypercore_v1_mirror, 4);
 
 /**
- * Number of copies of new volumes whose workloads ask for none.
+ * The default number of copies for new volumes whose workloads do not specify one.
  *
  * @generated from message hypercore.v1.DefaultCopies
  */
@@ -160,7 +161,8 @@ export const DefaultCopiesSchema: GenMessage<DefaultCopies> = /*@__PURE__*/
  */
 export type CopyReference = Message<"hypercore.v1.CopyReference"> & {
   /**
-   * A chosen value in which the caller is the holder. The call is refused if the callee knows a later holder.
+   * An agreed value of the volume's register that names the caller as the primary. The call is rejected if
+   * the callee knows of a later primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -197,7 +199,7 @@ export const CopyDoneSchema: GenMessage<CopyDone> = /*@__PURE__*/
  */
 export type JudgeRequest = Message<"hypercore.v1.JudgeRequest"> & {
   /**
-   * A chosen value in which the caller is the holder.
+   * An agreed value of the volume's register that names the caller as the primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -216,7 +218,8 @@ export const JudgeRequestSchema: GenMessage<JudgeRequest> = /*@__PURE__*/
  */
 export type JudgeResponse = Message<"hypercore.v1.JudgeResponse"> & {
   /**
-   * "mirror", "neither", "holder" or "unsure"; see agent/storage/mirrors/core/verdict.ts.
+   * Who is at fault: "mirror", "neither", "holder" (the primary) or "unsure"; see
+   * agent/storage/mirrors/core/verdict.ts.
    *
    * @generated from field: string verdict = 1;
    */
@@ -254,7 +257,8 @@ export const IdleTimesRequestSchema: GenMessage<IdleTimesRequest> = /*@__PURE__*
  */
 export type IdleTimesResponse = Message<"hypercore.v1.IdleTimesResponse"> & {
   /**
-   * Time since the latest write to each copy; infinity if it is not exported.
+   * Time since the latest write to each requested copy, in milliseconds; infinity for a copy that is not
+   * exported to a primary.
    *
    * @generated from field: repeated double idle_ms = 1;
    */
@@ -273,7 +277,7 @@ export const IdleTimesResponseSchema: GenMessage<IdleTimesResponse> = /*@__PURE_
  */
 export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
   /**
-   * Id of the node.
+   * Id of the primary node that is at fault.
    *
    * @generated from field: string holder = 1;
    */
@@ -297,14 +301,15 @@ export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
   neededBytes: number;
 
   /**
-   * Asks only for the room of this existing copy.
+   * If set, asks only how much space is available to this existing copy.
    *
    * @generated from field: string copy_id = 2;
    */
   copyId: string;
 
   /**
-   * Whether the callee first deletes unused images until the copy can take needed_bytes. That can take minutes.
+   * Whether the callee first deletes unused images until needed_bytes are available to the copy. That can
+   * take minutes.
    *
    * @generated from field: bool reclaims = 3;
    */
@@ -330,7 +335,8 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   refusal: string;
 
   /**
-   * Space that the copy can take without the disk's reserve, including what it has; can be negative.
+   * Space available to the copy without using the disk's reserve, including the space that the copy already
+   * occupies. Can be negative.
    *
    * @generated from field: optional double room_bytes = 2;
    */
@@ -342,7 +348,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   reserveBytes: number;
 
   /**
-   * Space that the copy has.
+   * Space that the copy already occupies.
    *
    * @generated from field: double taken_bytes = 4;
    */
@@ -526,7 +532,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
   count: number;
 
   /**
-   * Blocks that are not consecutive. `count` is then zero.
+   * Numbers of individual blocks to checksum, as an alternative to a range. `count` is then zero.
    *
    * @generated from field: repeated uint32 blocks = 4;
    */
@@ -562,7 +568,7 @@ export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*
  */
 export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & {
   /**
-   * The copy's version, encoded as in the image's last sector; empty if it has none.
+   * The copy's version, encoded as in the last sector of the disk image; empty if the copy has no version.
    *
    * @generated from field: string stamp = 1;
    */
@@ -658,7 +664,7 @@ export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
- * The fields are those of a VmSpawnRequest.
+ * The fields correspond to `mounts`, `volume_copies` and `volume_min_copies` of a VmSpawnRequest.
  *
  * @generated from message hypercore.v1.ConvertVolumesRequest
  */
@@ -729,7 +735,8 @@ export const AwaitSyncResponseSchema: GenMessage<AwaitSyncResponse> = /*@__PURE_
  */
 export const MirrorService: GenService<{
   /**
-   * Changes the number of copies of a volume and its group, or its size. Returns when all copies are in sync.
+   * Changes the number of copies of a volume and of the volumes in its group, or changes the volume's size.
+   * Returns when all copies are in sync.
    *
    * @generated from rpc hypercore.v1.MirrorService.Set
    */
@@ -739,7 +746,7 @@ export const MirrorService: GenService<{
     output: typeof SetVolumeResponseSchema;
   },
   /**
-   * Compares the copies in sync while the volume is in use.
+   * Compares the contents of a volume's in-sync copies, while the volume stays in use.
    *
    * @generated from rpc hypercore.v1.MirrorService.Compare
    */
@@ -783,7 +790,8 @@ export const CopyService: GenService<{
     output: typeof ProbeCopyResponseSchema;
   },
   /**
-   * Waits until volumes that the node holds have all their copies in sync, or cannot get them now.
+   * Waits until the given volumes, of which the callee is the primary, have all copies in sync, or cannot get
+   * them at present.
    *
    * @generated from rpc hypercore.v1.CopyService.AwaitSync
    */
@@ -793,7 +801,8 @@ export const CopyService: GenService<{
     output: typeof AwaitSyncResponseSchema;
   },
   /**
-   * To the holder, before a rollout: converts large volumes as a new replica will ask, while their present workloads run.
+   * Sent to the primary before a rollout: converts large volumes to the format that a new replica will
+   * request, while the current workloads keep running.
    *
    * @generated from rpc hypercore.v1.CopyService.Convert
    */
@@ -803,7 +812,7 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Creates a blank copy, which the next epoch must list.
+   * Creates a blank copy, which the volume's next epoch must list.
    *
    * @generated from rpc hypercore.v1.CopyService.Create
    */
@@ -853,7 +862,7 @@ export const CopyService: GenService<{
     output: typeof ListCopyDataResponseSchema;
   },
   /**
-   * To the holder, before a move: returns when the caller has copies in sync.
+   * Sent to the primary before a move. Returns when the caller's copies of the volumes are in sync.
    *
    * @generated from rpc hypercore.v1.CopyService.Prepare
    */
@@ -863,7 +872,7 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * To the holder, which has stopped the workloads for the caller: unmounts the volumes.
+   * Sent to the primary once it has stopped the workloads for a move to the caller. Unmounts the volumes.
    *
    * @generated from rpc hypercore.v1.CopyService.Release
    */
@@ -873,7 +882,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * From the holder, before it drops mirrors: asks whose fault their silence is.
+   * Sent by the primary to a witness before it drops unresponsive mirrors. Asks whether the primary or the
+   * mirrors are at fault.
    *
    * @generated from rpc hypercore.v1.CopyService.Judge
    */
@@ -883,7 +893,8 @@ export const CopyService: GenService<{
     output: typeof JudgeResponseSchema;
   },
   /**
-   * From a witness that blames a holder: the callee takes over the volumes of which it has copies in sync.
+   * Sent by a witness that has found a primary at fault. The callee takes over that primary's volumes of
+   * which it has a copy in sync.
    *
    * @generated from rpc hypercore.v1.CopyService.Relieve
    */
@@ -893,7 +904,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * From a node that cannot reach a holder's agent: asks whether its writes still arrive.
+   * Sent by a node that cannot reach a primary's agent. Asks whether the primary's writes still arrive at the
+   * callee's copies.
    *
    * @generated from rpc hypercore.v1.CopyService.GetIdleTimes
    */

@@ -17,7 +17,7 @@ export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
  */
 export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   /**
-   * Absolute, without symbolic links.
+   * Absolute path of the directory, without symbolic links.
    *
    * @generated from field: string path = 1;
    */
@@ -29,14 +29,14 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   volume: string;
 
   /**
-   * The measured size of the folder.
+   * The measured size of the directory.
    *
    * @generated from field: uint64 size_bytes = 5;
    */
   sizeBytes: bigint;
 
   /**
-   * What its workloads will ask for; zero for nothing.
+   * The number of copies that the volume's workloads will request; zero if they request none.
    *
    * @generated from field: uint32 copies = 6;
    */
@@ -70,7 +70,7 @@ export type CatchUpCopyRequest = Message<"hypercore.v1.CatchUpCopyRequest"> & {
   volume: string;
 
   /**
-   * Completes the volume. Nothing may write to the folder any more.
+   * Whether this is the final pass, which completes the volume. Nothing may write to the directory any more.
    *
    * @generated from field: bool is_last = 3;
    */
@@ -98,15 +98,16 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_node_folder, 2);
 
 /**
- * Copies folders of the called node into new volumes of it; see docs/explanations/files.md. Only root on that node may call it.
- * Implemented in agent/storage/volumes/node_folder_service.ts.
+ * Copies directories of the called node into new volumes on the same node; see docs/explanations/files.md.
+ * Only root on that node may call this service. Implemented in agent/storage/volumes/node_folder_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService
  */
 export const NodeFolderService: GenService<{
   /**
-   * Creates a volume, and copies a folder while it is in use. Sends one message then, and keeps the folder open until the call is
-   * canceled. The volume is incomplete until the last CatchUp, so AppService.BeginCopy must have recorded it.
+   * Creates a volume, and copies a directory into it while the directory is in use. Then sends one message,
+   * and keeps the directory open until the call is canceled. The volume is incomplete until the last CatchUp,
+   * so AppService.BeginCopy must have recorded the volume.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.Precopy
    */
@@ -116,8 +117,9 @@ export const NodeFolderService: GenService<{
     output: typeof FolderCopyResponseSchema;
   },
   /**
-   * Copies what has changed, and notes the changes from now on, so that the next call visits no other file. Call it after all other
-   * copying on the node, since the node must note each change of the whole file system.
+   * Resyncs the volume with the directory, and starts tracking changes so that the next call visits only
+   * changed files. Call this after all other copying on the node, because the node must then track every
+   * change in the whole file system.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.CatchUp
    */

@@ -17,7 +17,8 @@ export const file_hypercore_v1_node: GenFile = /*@__PURE__*/
  */
 export type InfoRequest = Message<"hypercore.v1.InfoRequest"> & {
   /**
-   * Whether the node first starts a trial container, unless it has done so within a minute. runtime_failure has the result.
+   * Whether the node first starts a test container, unless it has done so within the last minute.
+   * InfoResponse.runtime_failure has the result.
    *
    * @generated from field: bool tries_container = 1;
    */
@@ -110,7 +111,7 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   nodeId: string;
 
   /**
-   * Address for other members, host:port.
+   * The address at which other members reach this node, as host:port.
    *
    * @generated from field: string gossip_address = 15;
    */
@@ -141,14 +142,15 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   clusterWorkloads: number;
 
   /**
-   * When this node reschedules workloads of failed nodes: "majority" (only while it reaches one) or "any".
+   * When this node reschedules the workloads of failed nodes: "majority" (only while it reaches a majority)
+   * or "any".
    *
    * @generated from field: string respawn = 20;
    */
   respawn: string;
 
   /**
-   * Whether it reschedules standalone workloads, and not only replicas of applications.
+   * Whether this node reschedules standalone workloads, and not only replicas of applications.
    *
    * @generated from field: bool respawns_all = 27;
    */
@@ -162,35 +164,39 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   quorumMembers: number;
 
   /**
-   * Number of reachable ones among them.
+   * How many of the quorum_members are reachable.
    *
    * @generated from field: uint32 quorum_alive = 22;
    */
   quorumAlive: number;
 
   /**
-   * Pin of the certificate that the agent has made for its API, "sha256//" and base64; empty without one.
+   * Public key pin of the API certificate that the agent has generated, as "sha256//" and base64; empty if
+   * there is no such certificate.
    *
    * @generated from field: string api_pin = 23;
    */
   apiPin: string;
 
   /**
-   * Whether everyone who takes part in gossip can start and stop workloads on this node.
+   * Whether the node accepts commands from upstream nodes, which lets every gossip participant start and stop
+   * workloads on it.
    *
    * @generated from field: bool allows_originals = 24;
    */
   allowsOriginals: boolean;
 
   /**
-   * Why workloads have no user namespaces, so that their root is the host's; empty if they have.
+   * Why workloads run without user namespaces, so that root in a workload is root on the host. Empty if user
+   * namespaces work.
    *
    * @generated from field: string userns_obstacle = 25;
    */
   usernsObstacle: string;
 
   /**
-   * Why this node cannot start containers and takes no workloads, with the way out; empty if nothing is known against it.
+   * Why this node cannot start containers and accepts no workloads, and how to fix that. Empty if no failure
+   * is known.
    *
    * @generated from field: string runtime_failure = 26;
    */

@@ -28,7 +28,7 @@ export type DeleteOffsiteApplicationRequest = Message<"hypercore.v1.DeleteOffsit
   application: string;
 
   /**
-   * Ids of its volumes whose names do not begin with the application's name.
+   * Ids of the application's volumes whose names do not begin with the application's name.
    *
    * @generated from field: repeated string volume_ids = 2;
    */
@@ -68,20 +68,21 @@ export const DeleteOffsiteApplicationResponseSchema: GenMessage<DeleteOffsiteApp
   messageDesc(file_hypercore_v1_offsite, 1);
 
 /**
- * A restic repository, and what it takes to use it.
+ * A restic repository, and the credentials for it.
  *
  * @generated from message hypercore.v1.OffsiteTarget
  */
 export type OffsiteTarget = Message<"hypercore.v1.OffsiteTarget"> & {
   /**
-   * An absolute path, or an address of restic that begins with "s3:", "sftp:" or "rest:". Never has a password.
+   * An absolute path, or a restic repository address that begins with "s3:", "sftp:" or "rest:". Never
+   * contains a password.
    *
    * @generated from field: string url = 1;
    */
   url: string;
 
   /**
-   * Variables of restic, such as AWS_ACCESS_KEY_ID.
+   * Environment variables for restic, such as AWS_ACCESS_KEY_ID.
    *
    * @generated from field: map<string, string> credentials = 2;
    */
@@ -95,7 +96,8 @@ export type OffsiteTarget = Message<"hypercore.v1.OffsiteTarget"> & {
   sshKey: string;
 
   /**
-   * Key of the SFTP server in the format of known_hosts. If it is empty, the first key is accepted.
+   * Host key of the SFTP server, in the format of known_hosts. If empty, the first key that the server
+   * presents is trusted.
    *
    * @generated from field: string host_key = 4;
    */
@@ -117,7 +119,7 @@ export const OffsiteTargetSchema: GenMessage<OffsiteTarget> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 2);
 
 /**
- * Fields that are empty or absent keep their value.
+ * Changes the offsite settings. A field that is empty or absent leaves the setting unchanged.
  *
  * @generated from message hypercore.v1.SetOffsiteRequest
  */
@@ -143,7 +145,8 @@ export type SetOffsiteRequest = Message<"hypercore.v1.SetOffsiteRequest"> & {
   keepDaily?: number | undefined;
 
   /**
-   * Allows a repository to which another cluster writes, and makes that cluster stop.
+   * Whether to take over a repository to which another cluster writes. The other cluster then stops writing
+   * to it.
    *
    * @generated from field: bool take_over = 5;
    */
@@ -229,7 +232,7 @@ export const OffsiteStatusRequestSchema: GenMessage<OffsiteStatusRequest> = /*@_
  */
 export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"> & {
   /**
-   * Empty if none is set.
+   * Address of the offsite repository; empty if none is configured.
    *
    * @generated from field: string target = 1;
    */
@@ -251,21 +254,21 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
   keepDaily: number;
 
   /**
-   * Time of the newest backup that lacks nothing; zero if there is none.
+   * Time of the newest complete backup; zero if there is none.
    *
    * @generated from field: int64 complete_at_ms = 5;
    */
   completeAtMs: bigint;
 
   /**
-   * Why the latest attempt failed, or what it lacks.
+   * Why the latest attempt failed, or what is missing from that backup.
    *
    * @generated from field: string problem = 6;
    */
   problem: string;
 
   /**
-   * Whether no backup was complete for two intervals.
+   * Whether two backup intervals have passed without a complete backup.
    *
    * @generated from field: bool is_late = 7;
    */
@@ -279,7 +282,7 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
   backupsAtMs: bigint[];
 
   /**
-   * When a part of the target's data was last read back without an error; zero for never.
+   * When a part of the target's data was last read back and verified without errors; zero for never.
    *
    * @generated from field: int64 verified_at_ms = 9;
    */
@@ -299,7 +302,8 @@ export const OffsiteStatusResponseSchema: GenMessage<OffsiteStatusResponse> = /*
   messageDesc(file_hypercore_v1_offsite, 8);
 
 /**
- * A path of a node that a service writes, and that is neither in a managed directory nor excluded. No backup has it.
+ * A host path to which a service writes, and that is neither in a managed directory nor explicitly excluded.
+ * The path is not backed up.
  *
  * @generated from message hypercore.v1.UnprotectedPath
  */
@@ -370,7 +374,7 @@ export const BackUpOffsiteRequestSchema: GenMessage<BackUpOffsiteRequest> = /*@_
  */
 export type BackUpOffsiteResponse = Message<"hypercore.v1.BackUpOffsiteResponse"> & {
   /**
-   * Time of the youngest data in the backup.
+   * Time of the newest data in the backup.
    *
    * @generated from field: int64 at_ms = 1;
    */
@@ -399,14 +403,14 @@ export const BackUpOffsiteResponseSchema: GenMessage<BackUpOffsiteResponse> = /*
  */
 export type RestoreOffsiteRequest = Message<"hypercore.v1.RestoreOffsiteRequest"> & {
   /**
-   * Name or id.
+   * Name or id of the volume.
    *
    * @generated from field: string volume = 1;
    */
   volume: string;
 
   /**
-   * Restores the newest backup that is not younger; zero for the newest of all.
+   * Restores the newest backup at or before this time; zero for the newest of all.
    *
    * @generated from field: int64 at_ms = 2;
    */
@@ -442,7 +446,7 @@ export type RestoreOffsiteResponse = Message<"hypercore.v1.RestoreOffsiteRespons
   node: string;
 
   /**
-   * Time of the data.
+   * Point in time that the restored data is from.
    *
    * @generated from field: int64 at_ms = 3;
    */
@@ -466,14 +470,15 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
   target?: OffsiteTarget | undefined;
 
   /**
-   * Recovers the newest backup that is not younger; zero for the newest of all.
+   * Recovers the newest backup at or before this time; zero for the newest of all.
    *
    * @generated from field: int64 at_ms = 2;
    */
   atMs: bigint;
 
   /**
-   * Writes nothing to the target, now or later, so that the cluster that uses it can go on.
+   * Whether the recovered cluster never writes to the target, so that the cluster that currently uses the
+   * target can continue its backups.
    *
    * @generated from field: bool read_only = 3;
    */
@@ -554,7 +559,7 @@ export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
   warnings: string[];
 
   /**
-   * What has not come back, and why.
+   * What could not be recovered, and why.
    *
    * @generated from field: repeated string problems = 6;
    */
@@ -580,8 +585,9 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
   label: string;
 
   /**
-   * Names of the volumes that an earlier backup has left out because they, or others of their application, were late. The callee
-   * uploads the snapshots that it has of them, instead of taking new ones.
+   * Names of the volumes that an earlier backup left out because they, or other volumes of the same
+   * application, missed the deadline. The callee uploads the existing snapshots of these volumes instead of
+   * taking new ones.
    *
    * @generated from field: repeated string pending_volumes = 2;
    */
@@ -607,7 +613,8 @@ export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@_
  */
 export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"> & {
   /**
-   * Their snapshots have the ids of the callee's own repository, which the copies in the target name as their originals.
+   * The uploaded volumes. The snapshot ids are those of the callee's local repository; each uploaded snapshot
+   * has that id in its restic field `original`.
    *
    * @generated from field: repeated hypercore.v1.SavedVolume volumes = 1;
    */
@@ -619,14 +626,14 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
   workloads: SavedWorkload[];
 
   /**
-   * Why other volumes are missing.
+   * Why the remaining volumes were not uploaded.
    *
    * @generated from field: repeated string problems = 3;
    */
   problems: string[];
 
   /**
-   * Names of the volumes that have missed their deadline. The callee goes on reading or uploading them.
+   * Names of the volumes that have missed the deadline. The callee continues to read or upload them.
    *
    * @generated from field: repeated string late_volumes = 4;
    */
@@ -641,7 +648,7 @@ export const UploadVolumesResponseSchema: GenMessage<UploadVolumesResponse> = /*
   messageDesc(file_hypercore_v1_offsite, 20);
 
 /**
- * Value of the sealed record offsite/settings.
+ * Value of the encrypted record offsite/settings.
  *
  * @generated from message hypercore.v1.OffsiteSettings
  */
@@ -672,14 +679,15 @@ export type OffsiteSettings = Message<"hypercore.v1.OffsiteSettings"> & {
   setAtMs: bigint;
 
   /**
-   * Random id of the cluster as a writer. It writes only while the newest mark in the target has this id.
+   * Random id under which this cluster writes to the target. The cluster writes only while the newest
+   * ownership mark in the target has this id.
    *
    * @generated from field: string owner = 6;
    */
   owner: string;
 
   /**
-   * Ids whose marks the cluster may replace by its own.
+   * Ids of former owners, whose ownership marks this cluster may replace with its own.
    *
    * @generated from field: repeated string former_owners = 7;
    */
@@ -707,7 +715,7 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   url: string;
 
   /**
-   * Begin of the latest attempt; its end if it failed.
+   * When the latest attempt began, or when it ended if it failed.
    *
    * @generated from field: int64 attempt_at_ms = 2;
    */
@@ -743,7 +751,7 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   label: string;
 
   /**
-   * Time of each volume's data in that backup, by volume id.
+   * Time of each volume's data in the newest backup, by volume id.
    *
    * @generated from field: map<string, int64> volumes_at_ms = 8;
    */
@@ -755,7 +763,8 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   backupsAtMs: bigint[];
 
   /**
-   * The part of the data that was last read back without an error, from 1, and when; zero for none.
+   * Number of the part of the data that was last verified without errors, from 1, and when that was; zero for
+   * none.
    *
    * @generated from field: uint32 read_part = 10;
    */
@@ -782,7 +791,8 @@ export const OffsiteProgressSchema: GenMessage<OffsiteProgress> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 22);
 
 /**
- * A backup: as JSON, the file cluster.json of the snapshot with the tag "cluster".
+ * The manifest of an offsite backup. Stored as JSON in the file cluster.json of the snapshot with the tag
+ * "cluster".
  *
  * @generated from message hypercore.v1.SavedCluster
  */
@@ -830,7 +840,7 @@ export type SavedCluster = Message<"hypercore.v1.SavedCluster"> & {
   keepDaily: number;
 
   /**
-   * What the backup lacks.
+   * What is missing from the backup.
    *
    * @generated from field: repeated string problems = 9;
    */
@@ -854,7 +864,7 @@ export type SavedRecord = Message<"hypercore.v1.SavedRecord"> & {
   key: string;
 
   /**
-   * Not sealed: the repository is encrypted.
+   * The record's value in plain text, which is safe because the repository is encrypted.
    *
    * @generated from field: bytes value = 2;
    */
@@ -866,7 +876,7 @@ export type SavedRecord = Message<"hypercore.v1.SavedRecord"> & {
   isSecret: boolean;
 
   /**
-   * For a setting that is suspended: id of the revoked node that wrote it.
+   * For a quarantined setting: id of the revoked node that wrote it.
    *
    * @generated from field: string revoked_writer = 4;
    */
@@ -895,21 +905,21 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   name: string;
 
   /**
-   * Id of the snapshot with its data; empty if it was never backed up.
+   * Id of the restic snapshot with the volume's data; empty if the volume was never backed up.
    *
    * @generated from field: string snapshot = 3;
    */
   snapshot: string;
 
   /**
-   * Time of the data.
+   * Point in time that the volume's data is from.
    *
    * @generated from field: int64 at_ms = 4;
    */
   atMs: bigint;
 
   /**
-   * Last workload that mounted it, and the path there.
+   * The last workload that mounted the volume, and the mount's path in that workload.
    *
    * @generated from field: string workload = 5;
    */
@@ -926,7 +936,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   isUsed: boolean;
 
   /**
-   * From its register.
+   * Generation and epoch from the volume's register.
    *
    * @generated from field: uint32 generation = 8;
    */
@@ -938,7 +948,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   epoch: number;
 
   /**
-   * Absent if it has none.
+   * Absent if the volume has no mirror settings.
    *
    * @generated from field: hypercore.v1.SavedMirroring mirroring = 10;
    */
@@ -966,7 +976,7 @@ export const SavedVolumeSchema: GenMessage<SavedVolume> = /*@__PURE__*/
  */
 export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
   /**
-   * Number of copies that it should have, and the number that a workload last asked for.
+   * Number of copies that the volume should have, and the number that a workload last requested.
    *
    * @generated from field: uint32 wanted = 1;
    */
@@ -983,7 +993,8 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
   sizeBytes: bigint;
 
   /**
-   * The same two numbers for min_copies; zero if they were never set.
+   * Minimum number of copies that must store a write, and the minimum that a workload last requested; zero if
+   * never set.
    *
    * @generated from field: uint32 min_copies = 4;
    */
@@ -1002,7 +1013,7 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
   limitBytes: bigint;
 
   /**
-   * Whether it is a disk image even without mirrors.
+   * Whether the volume is a disk image, which supports snapshots, even without mirrors.
    *
    * @generated from field: optional bool snapshots = 7;
    */
@@ -1028,7 +1039,7 @@ export type SavedImage = Message<"hypercore.v1.SavedImage"> & {
   digest: string;
 
   /**
-   * Names that refer to it; "REPOSITORY@DIGEST" for an earlier version that something still uses.
+   * Names that refer to the image; "REPOSITORY@DIGEST" for an earlier version that is still in use.
    *
    * @generated from field: repeated string names = 2;
    */
@@ -1074,7 +1085,8 @@ export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 28);
 
 /**
- * Backups of the whole cluster in a restic repository outside it, for clients. Implemented in agent/operations/offsite/offsite_service.ts.
+ * Offsite backups: backups of the whole cluster to an external restic repository, called the target. For
+ * clients. Implemented in agent/operations/offsite/offsite_service.ts.
  *
  * @generated from service hypercore.v1.OffsiteService
  */
@@ -1090,7 +1102,7 @@ export const OffsiteService: GenService<{
     output: typeof SetOffsiteResponseSchema;
   },
   /**
-   * Forgets the target and the recovery key. The repository stays.
+   * Removes the target and the recovery key from the cluster's settings. The repository is not deleted.
    *
    * @generated from rpc hypercore.v1.OffsiteService.Remove
    */
@@ -1116,7 +1128,7 @@ export const OffsiteService: GenService<{
     output: typeof ShowRecoveryKeyResponseSchema;
   },
   /**
-   * Backs up the cluster now. Fails if the backup lacks anything.
+   * Backs up the cluster now. Fails if the backup is incomplete.
    *
    * @generated from rpc hypercore.v1.OffsiteService.BackUp
    */
@@ -1136,7 +1148,8 @@ export const OffsiteService: GenService<{
     output: typeof RestoreOffsiteResponseSchema;
   },
   /**
-   * Brings a backup back to an empty cluster, with all volumes on the called node. The stream ends with the outcome.
+   * Restores a whole backup into an empty cluster, with all volumes on the called node. The stream ends with
+   * the outcome.
    *
    * @generated from rpc hypercore.v1.OffsiteService.Recover
    */
@@ -1149,7 +1162,8 @@ export const OffsiteService: GenService<{
   serviceDesc(file_hypercore_v1_offsite, 0);
 
 /**
- * The parts of nodes in an offsite backup, for nodes only. Implemented in agent/operations/offsite/offsite_service.ts.
+ * The calls between nodes that make up an offsite backup. Implemented in
+ * agent/operations/offsite/offsite_service.ts.
  *
  * @generated from service hypercore.v1.OffsiteNodeService
  */
@@ -1165,7 +1179,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof BackUpOffsiteResponseSchema;
   },
   /**
-   * Makes the callee take snapshots of an application's volumes, at one moment with other nodes. They stay on its own disk.
+   * Makes the callee take snapshots of an application's volumes at the same instant as the other nodes. The
+   * snapshots stay on the callee's disk.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Stage
    */
@@ -1175,7 +1190,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Makes the callee take snapshots of its other volumes, and copy all to the target.
+   * Makes the callee take snapshots of the volumes that Stage has not covered, and upload all snapshots to
+   * the target.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Upload
    */
@@ -1185,7 +1201,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof UploadVolumesResponseSchema;
   },
   /**
-   * Makes the callee, which coordinates the backups, delete the data of a purged application from all of them.
+   * Makes the callee, which coordinates the offsite backups, delete a purged application's data from every
+   * backup.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.DeleteApplication
    */

@@ -24,7 +24,7 @@ export type InspectFileRequest = Message<"hypercore.v1.InspectFileRequest"> & {
   volume: string;
 
   /**
-   * Relative to the volume.
+   * Path of the file, relative to the root of the volume.
    *
    * @generated from field: string path = 2;
    */
@@ -43,14 +43,14 @@ export const InspectFileRequestSchema: GenMessage<InspectFileRequest> = /*@__PUR
  */
 export type InspectFileResponse = Message<"hypercore.v1.InspectFileResponse"> & {
   /**
-   * Whether a service has written it.
+   * Whether a service has written to the file.
    *
    * @generated from field: bool is_written = 1;
    */
   isWritten: boolean;
 
   /**
-   * SHA-256 of its present content and of the deployed one, in hexadecimal.
+   * SHA-256 of the file's current content and of the deployed content, in hexadecimal.
    *
    * @generated from field: repeated string digests = 2;
    */
@@ -83,29 +83,30 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   kind: string;
 
   /**
-   * Absolute, but for the kind "project" as in LocalMount.
+   * The path that was copied. Absolute, except for the kind "project", where it is relative to the project's
+   * directory.
    *
    * @generated from field: string path = 3;
    */
   path: string;
 
   /**
-   * Name of Docker's volume.
+   * Name of the Docker volume that was copied.
    *
    * @generated from field: string docker_volume = 4;
    */
   dockerVolume: string;
 
   /**
-   * Set from BeginCopy until a revision has the volume. Meanwhile the source of the copy is authoritative, and no workload can mount the
-   * volume.
+   * Set from BeginCopy until a revision uses the volume. Meanwhile the source of the copy is authoritative,
+   * and no workload can mount the volume.
    *
    * @generated from field: bool is_incomplete = 5;
    */
   isIncomplete: boolean;
 
   /**
-   * Whether other projects have mounted Docker's volume too; see SharedVolume.
+   * Whether other projects have mounted the Docker volume too; see SharedVolume.
    *
    * @generated from field: bool is_shared = 6;
    */
@@ -127,7 +128,8 @@ export const VolumeOriginSchema: GenMessage<VolumeOrigin> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 2);
 
 /**
- * A mount whose source changes only by a choice of the user.
+ * A mount whose source may change only if the user explicitly chooses that, so that a service does not
+ * silently switch to other data.
  *
  * @generated from message hypercore.v1.GuardedMount
  */
@@ -138,21 +140,22 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   service: string;
 
   /**
-   * The target, and its present source.
+   * The mount's target and current source.
    *
    * @generated from field: cluster.services.api.Mount mount = 2;
    */
   mount?: Mount | undefined;
 
   /**
-   * The converted volume that the mount has or last had. The guard ends with it.
+   * The converted volume that the mount uses or last used. The mount is protected only as long as this volume
+   * exists.
    *
    * @generated from field: string volume = 3;
    */
   volume: string;
 
   /**
-   * Other sources for which the user has chosen "keep"; see MountChoice.replaced.
+   * Alternative sources that the user has declined by choosing "keep"; see MountChoice.replaced.
    *
    * @generated from field: repeated string aliases = 4;
    */
@@ -178,14 +181,14 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   localMounts: LocalMount[];
 
   /**
-   * The volumes that the deployment fills before its rollout.
+   * The volumes that the deployment seeds before the rollout.
    *
    * @generated from field: repeated hypercore.v1.VolumeOrigin copies = 2;
    */
   copies: VolumeOrigin[];
 
   /**
-   * The mounts of those among them that only an image declares.
+   * The mounts of the volumes in `copies` that only an image declares.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount declared = 3;
    */
@@ -197,7 +200,7 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   choices: MountChoice[];
 
   /**
-   * From BeginCopy; empty before that call.
+   * The id that BeginCopy has returned; empty before that call.
    *
    * @generated from field: string copy_id = 5;
    */
@@ -211,7 +214,8 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   abandonsMove: boolean;
 
   /**
-   * The services that the client has stopped to complete the copies. They are down until the rollout or the client starts them.
+   * The services that the client has stopped in order to finish seeding the volumes. They stay down until the
+   * rollout or the client starts them.
    *
    * @generated from field: repeated string stopped_services = 7;
    */
@@ -257,7 +261,7 @@ export const LocalMountSchema: GenMessage<LocalMount> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 5);
 
 /**
- * A flag --mount-data.
+ * The user's choice of source for one mount, from the flag --mount-data.
  *
  * @generated from message hypercore.v1.MountChoice
  */
@@ -273,14 +277,15 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
   target: string;
 
   /**
-   * True for "keep", false for "switch".
+   * True to keep the mount's current source ("keep"), false to use the new source ("switch").
    *
    * @generated from field: bool keeps = 3;
    */
   keeps: boolean;
 
   /**
-   * The source that the client has replaced by the kept one: its `sourceKey`, or "real:" or "copy:" and LocalMount.path.
+   * The new source that the client has discarded in favour of the kept source: its `sourceKey`, or "real:" or
+   * "copy:" followed by LocalMount.path.
    *
    * @generated from field: string replaced = 4;
    */
@@ -382,13 +387,14 @@ export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@_
   messageDesc(file_hypercore_v1_origin, 11);
 
 /**
- * Only for members. Implemented in agent/scheduling/apps/origins/filled_files.ts.
+ * Inspects files in seeded volumes, for other nodes. Implemented in
+ * agent/scheduling/apps/origins/filled_files.ts.
  *
  * @generated from service hypercore.v1.FilledFileService
  */
 export const FilledFileService: GenService<{
   /**
-   * Compares a small file in a volume of the callee with what was last deployed to it.
+   * Compares a small file in one of the callee's volumes with the version that was last deployed.
    *
    * @generated from rpc hypercore.v1.FilledFileService.Inspect
    */

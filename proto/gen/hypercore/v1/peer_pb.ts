@@ -62,21 +62,22 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
   requests: VmSpawnRequest[];
 
   /**
-   * Ids of the workloads whose names, ports and data they may take over.
+   * Ids of existing workloads whose names, ports and data the requested workloads may take over.
    *
    * @generated from field: repeated string replaced_ids = 2;
    */
   replacedIds: string[];
 
   /**
-   * Those of them that stop first, and leave their room.
+   * The subset of replaced_ids that stop first, and so free their capacity.
    *
    * @generated from field: repeated string ending_ids = 3;
    */
   endingIds: string[];
 
   /**
-   * Whether the host ports are not tried, because the workloads exist, and the callee may just be opening their ports.
+   * Whether to skip the check of host ports. Set if the workloads already exist, because the callee may be in
+   * the middle of opening these ports.
    *
    * @generated from field: bool skips_ports = 4;
    */
@@ -102,7 +103,8 @@ export const PreviewRequestSchema: GenMessage<PreviewRequest> = /*@__PURE__*/
  */
 export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   /**
-   * One for each request, as if it were the only one. Only the number of host ports includes those of the earlier requests.
+   * One verdict for each request, judged as if it were the only request. Only the count of host ports
+   * includes the ports of earlier requests.
    *
    * @generated from field: repeated hypercore.v1.Verdict verdicts = 1;
    */
@@ -124,14 +126,14 @@ export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   freeWorkloads: number;
 
   /**
-   * Including those of the subnets that it can still claim.
+   * Number of free workload addresses, including those in subnets that the node can still claim.
    *
    * @generated from field: optional uint32 free_addresses = 5;
    */
   freeAddresses?: number | undefined;
 
   /**
-   * What an operator does to get more addresses.
+   * What an operator can do to get more addresses.
    *
    * @generated from field: string address_remedy = 6;
    */
@@ -188,14 +190,14 @@ export const SourcePathsSchema: GenMessage<SourcePaths> = /*@__PURE__*/
  */
 export type Verdict = Message<"hypercore.v1.Verdict"> & {
   /**
-   * Why the node would refuse the workload, whatever its ports; empty if it would not.
+   * Why the node would reject the workload, not considering ports; empty if it would accept the workload.
    *
    * @generated from field: string refusal = 1;
    */
   refusal: string;
 
   /**
-   * Why it cannot open one of the workload's host ports; empty if it can.
+   * Why the node cannot open one of the workload's host ports; empty if it can.
    *
    * @generated from field: string port_refusal = 2;
    */
@@ -226,7 +228,7 @@ export type InstallKeysRequest = Message<"hypercore.v1.InstallKeysRequest"> & {
   keys?: ClusterKeys | undefined;
 
   /**
-   * Those below "member/" and "denied/".
+   * The membership records, with keys below "member/" and "denied/".
    *
    * @generated from field: repeated hypercore.v1.Record records = 2;
    */
@@ -292,7 +294,7 @@ export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PUR
  */
 export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
   /**
-   * Version that the caller has; zero for none.
+   * Version of the callee's state that the caller already has; zero for none.
    *
    * @generated from field: uint64 incarnation = 1;
    */
@@ -325,30 +327,32 @@ export const FetchStatesRequestSchema: GenMessage<FetchStatesRequest> = /*@__PUR
   messageDesc(file_hypercore_v1_peer, 11);
 
 /**
- * A node's state, or the difference between two versions.
+ * A node's state, or the delta between two versions.
  *
- * The root of a state covers everything except its tombstones: SHA-256 over the SHA-256 of the header (the binary
- * NodeStateResponse without workloads, tombstones and state_signature), followed by the SHA-256 of each binary
- * WorkloadState in the order of their ids. "Binary" is protobuf with fields ordered by number, then unknown fields, and
- * map entries in their received order. Therefore a new field needs a higher number than all others of its message.
+ * The root hash of a state covers everything except the tombstones: SHA-256 over the SHA-256 of the header
+ * (the binary NodeStateResponse without workloads, tombstones and state_signature), followed by the SHA-256
+ * of each binary WorkloadState in the order of their ids. "Binary" is protobuf with fields ordered by number,
+ * then unknown fields, and map entries in the order received. Therefore a new field needs a higher number
+ * than all other fields of the message.
  *
  * state_signature is the Ed25519 signature of the node's identity in base64. It covers the ASCII text
- * "hypercore/state/1" and a line feed (as in all signatures of an identity), the ASCII text "hypercore state 1", a zero
- * byte, the root at this version, and the SHA-256 over the SHA-256 of each binary tombstone of the update. A difference
- * leads to the same root as the complete state, so the signature can be verified after any path of transmission.
+ * "hypercore/state/1" and a line feed (as in all signatures of an identity), the ASCII text "hypercore state
+ * 1", a zero byte, the root hash at this version, and the SHA-256 over the SHA-256 of each binary tombstone
+ * of the update. Applying a delta leads to the same root hash as the complete state, so the signature can be
+ * verified however the state was transmitted.
  *
  * @generated from message hypercore.v1.StateUpdate
  */
 export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
   /**
-   * A difference contains only changed workloads and tombstones.
+   * The node's state. A delta contains only the changed workloads and tombstones.
    *
    * @generated from field: cluster.services.api.NodeStateResponse state = 1;
    */
   state?: NodeStateResponse | undefined;
 
   /**
-   * Version (of the same incarnation) that this is a difference to; zero for a complete state.
+   * The version (of the same incarnation) to which this delta applies; zero for a complete state.
    *
    * @generated from field: uint64 base_version = 2;
    */
@@ -362,29 +366,31 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
   removed: string[];
 
   /**
-   * The first eight bytes of the root, as a little-endian number.
+   * The first eight bytes of the state's root hash, as a little-endian number.
    *
    * @generated from field: fixed64 hash = 4;
    */
   hash: bigint;
 
   /**
-   * In a difference: the header is unchanged, so node (except its id), beacon, policy, tags, agent_version and
-   * public_key are omitted.
+   * In a delta: whether the header is unchanged, so that node (except the id), beacon, policy, tags,
+   * agent_version and public_key are omitted.
    *
    * @generated from field: bool same_header = 5;
    */
   sameHeader: boolean;
 
   /**
-   * Only in the callee's own state in a response to FetchStates: all tombstones that the callee knows.
+   * All tombstones that the callee knows. Set only in the response to FetchStates, in the update with the
+   * callee's own state.
    *
    * @generated from field: repeated cluster.services.api.Tombstone known_tombstones = 6;
    */
   knownTombstones: Tombstone[];
 
   /**
-   * In gossip, and in the callee's own state as FetchStates answers it: digest of the node's records, as ListVersions returns it. Zero if it has none.
+   * Digest of the node's records, as ListVersions returns it; zero if the node has no records. Set in gossip,
+   * and for the callee's own state in the response to FetchStates.
    *
    * @generated from field: fixed64 records = 7;
    */
@@ -399,7 +405,8 @@ export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 12);
 
 /**
- * Version of a node's state. In gossip it follows a change or refutes a Doubt.
+ * Announces the current version of a node's state. A heartbeat is gossiped after the state has changed, or to
+ * refute a Doubt.
  *
  * @generated from message hypercore.v1.Heartbeat
  */
@@ -447,13 +454,13 @@ export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 13);
 
 /**
- * A packet for a few members, which is not passed on.
+ * A packet that is sent directly to a few members, and is not gossiped further.
  *
  * @generated from message hypercore.v1.DirectMessage
  */
 export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
   /**
-   * The sender's own.
+   * The sender's own heartbeat.
    *
    * @generated from field: hypercore.v1.Heartbeat heartbeat = 1;
    */
@@ -467,7 +474,8 @@ export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
   wantsReply: boolean;
 
   /**
-   * In periodic heartbeats: XOR of the sender's buckets. A receiver with another value replies with its buckets.
+   * In periodic heartbeats: the XOR of the sender's `buckets`. A receiver whose own summary differs replies
+   * with its buckets.
    *
    * @generated from field: optional fixed32 summary = 3;
    */
@@ -481,7 +489,8 @@ export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
   buckets: number[];
 
   /**
-   * Reply to buckets: the versions of the live nodes in those that differ, and the ids of the unreachable ones.
+   * In a reply to `buckets`: the state versions of the live nodes in the buckets that differ, and the ids of
+   * the unreachable nodes in these buckets.
    *
    * @generated from field: repeated hypercore.v1.Heartbeat live = 5;
    */
@@ -501,7 +510,8 @@ export const DirectMessageSchema: GenMessage<DirectMessage> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 14);
 
 /**
- * Gossiped by a node's watcher: each member checks that node itself, and the node refutes it with a heartbeat.
+ * Gossiped by a watcher that has missed a node's heartbeats. Each member then checks that node itself, and
+ * the node refutes the doubt with a heartbeat.
  *
  * @generated from message hypercore.v1.Doubt
  */
@@ -519,7 +529,8 @@ export type Doubt = Message<"hypercore.v1.Doubt"> & {
   silentMs: number;
 
   /**
-   * Makes the doubts of several watchers different events, so that a member that misses one receives another.
+   * Id of the watcher. It makes the doubts of several watchers distinct events, so that a member that misses
+   * one doubt receives another.
    *
    * @generated from field: string watcher_id = 3;
    */
@@ -577,49 +588,56 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   lostNodeId: string;
 
   /**
-   * Records that the workload needs, such as its secrets. The callee fetches later versions than its own from the caller.
+   * Versions of the records that the workload needs, such as secrets. The callee fetches a record from the
+   * caller if its own version is older.
    *
    * @generated from field: repeated hypercore.v1.RecordVersion records = 8;
    */
   records: RecordVersion[];
 
   /**
-   * In a move without volumes: a copy without a health check receives requests only once it has run for this time, milliseconds.
+   * In a move without volumes: how long a new instance without a health check must run before it receives
+   * requests, in milliseconds.
    *
    * @generated from field: uint32 min_uptime_ms = 20;
    */
   minUptimeMs: number;
 
   /**
-   * True if the workload returns to the callee after a failed move. The callee takes it even if it is cordoned.
+   * True if the workload is being moved back to the callee after a failed move. The callee accepts the
+   * workload even if the node is cordoned.
    *
    * @generated from field: bool returning = 21;
    */
   returning: boolean;
 
   /**
-   * For a replica: the callee refuses with ABORTED if it has more of its siblings than the caller has counted there.
+   * For a replica: the callee rejects the request with ABORTED if it runs more sibling replicas than the
+   * caller has counted on that node.
    *
    * @generated from field: hypercore.v1.SiblingLimit siblings = 22;
    */
   siblings?: SiblingLimit | undefined;
 
   /**
-   * The callee refuses with ABORTED if it has more workloads than this, which the caller has counted there.
+   * Number of workloads that the caller has counted on the callee. The callee rejects the request with
+   * ABORTED if it has more.
    *
    * @generated from field: optional uint32 max_workloads = 23;
    */
   maxWorkloads?: number | undefined;
 
   /**
-   * In a move: the other workloads of its group. The callee takes their volumes too; the caller starts them afterwards.
+   * In a move: the other members of the workload's group. The callee also takes over their volumes, and the
+   * caller starts these workloads afterwards.
    *
    * @generated from field: repeated hypercore.v1.Companion companions = 30;
    */
   companions: Companion[];
 
   /**
-   * In a move: true if it belongs to a stateful set. The callee takes it over without waiting for its health.
+   * In a move: true if the workload belongs to a stateful set. The callee then takes it over without waiting
+   * for it to become healthy.
    *
    * @generated from field: bool set_member = 31;
    */
@@ -741,7 +759,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   graceMs?: number | undefined;
 
   /**
-   * Reason, for the log.
+   * Why the instance is evicted, for the log.
    *
    * @generated from field: string reason = 4;
    */
@@ -767,7 +785,7 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload was stopped permanently, so that the caller must end its other instance.
+   * True if the workload was stopped permanently, so that the caller must also stop the remaining instance.
    *
    * @generated from field: bool stopped = 1;
    */
@@ -882,7 +900,8 @@ export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@_
   messageDesc(file_hypercore_v1_peer, 28);
 
 /**
- * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
+ * Record "request/NODE/N": the spawn request of a workload on that node that can fail over. Encrypted,
+ * because the request contains secrets.
  *
  * @generated from message hypercore.v1.RequestRecord
  */
@@ -925,7 +944,8 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
   mirrored: boolean;
 
   /**
-   * Address of the container, only of a mirrored workload. Agents that start while its own is away keep forwarding to it.
+   * Address of the container, only for a mirrored workload. Agents that start while the workload's own agent
+   * is down keep forwarding to this address.
    *
    * @generated from field: string address = 21;
    */
@@ -1020,7 +1040,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   key: string;
 
   /**
-   * Random id of the lock, equal in all its requests.
+   * Random id of this acquisition of the lock. Renewals and the release use the same id.
    *
    * @generated from field: string token = 2;
    */
@@ -1041,7 +1061,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   leaseMs: number;
 
   /**
-   * With a release: node whose state has changed, if any.
+   * When releasing: id of the node whose state the lock's holder has changed, if any.
    *
    * @generated from field: string node_id = 5;
    */
@@ -1072,7 +1092,8 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
   holder: string;
 
   /**
-   * Node whose state the previous holder has just changed. The caller must fetch it first.
+   * Id of a node whose state the lock's previous holder has just changed. The caller must fetch that state
+   * before it proceeds.
    *
    * @generated from field: string node_id = 3;
    */
@@ -1095,7 +1116,7 @@ export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
  */
 export const PeerService: GenService<{
   /**
-   * Returns the callee's state, or the difference to a version that it still knows.
+   * Returns the callee's state, as a delta if the callee still knows the version that the caller has.
    *
    * @generated from rpc hypercore.v1.PeerService.FetchState
    */
@@ -1125,7 +1146,8 @@ export const PeerService: GenService<{
     output: typeof VmSpawnResponseSchema;
   },
   /**
-   * Returns which of several workloads the callee would admit, and how much room it has for them. Changes nothing.
+   * Returns which of several workloads the callee would admit, and how much capacity it has for them. Changes
+   * nothing.
    *
    * @generated from rpc hypercore.v1.PeerService.Preview
    */
@@ -1135,7 +1157,7 @@ export const PeerService: GenService<{
     output: typeof PreviewResponseSchema;
   },
   /**
-   * Returns those of some paths at which the node has files that workloads may mount.
+   * Returns the subset of the given paths at which the node has files that workloads may mount.
    *
    * @generated from rpc hypercore.v1.PeerService.FindSources
    */
@@ -1166,7 +1188,7 @@ export const PeerService: GenService<{
     output: typeof StandByResponseSchema;
   },
   /**
-   * Pulls an image unless the callee has it. Returns once it is there.
+   * Pulls an image unless the callee already has it. Returns once the image is available.
    *
    * @generated from rpc hypercore.v1.PeerService.FetchImage
    */
@@ -1176,7 +1198,7 @@ export const PeerService: GenService<{
     output: typeof FetchImageResponseSchema;
   },
   /**
-   * Ends the callee's instance of a workload that also runs on another node.
+   * Stops the callee's instance of a workload that also runs on another node.
    *
    * @generated from rpc hypercore.v1.PeerService.Evict
    */
@@ -1186,7 +1208,8 @@ export const PeerService: GenService<{
     output: typeof EvictResponseSchema;
   },
   /**
-   * Returns the state of the callee's instance of a workload, before the caller ends its own.
+   * Returns the state of the callee's instance of a workload. The caller checks this before it stops its own
+   * duplicate instance.
    *
    * @generated from rpc hypercore.v1.PeerService.CheckInstance
    */
@@ -1196,7 +1219,7 @@ export const PeerService: GenService<{
     output: typeof CheckInstanceResponseSchema;
   },
   /**
-   * Returns once the callee has fetched the state of a node, and routes by it.
+   * Returns once the callee has fetched the given node's state, and has updated its routes accordingly.
    *
    * @generated from rpc hypercore.v1.PeerService.SyncRoutes
    */
@@ -1224,7 +1247,8 @@ export const PeerService: GenService<{
     output: typeof CordonResponseSchema;
   },
   /**
-   * Takes, renews or releases a lock. The callee is the key's arbiter, chosen by rendezvous hashing.
+   * Acquires, renews or releases a lock. The callee is the lock manager for the key, chosen by rendezvous
+   * hashing.
    *
    * @generated from rpc hypercore.v1.PeerService.Lock
    */
@@ -1234,7 +1258,8 @@ export const PeerService: GenService<{
     output: typeof LockResponseSchema;
   },
   /**
-   * Returns those of the given nodes that the callee cannot reach. Called before their workloads are rescheduled.
+   * Returns which of the given nodes the callee cannot reach. Called before the workloads of these nodes are
+   * rescheduled.
    *
    * @generated from rpc hypercore.v1.PeerService.CheckNodes
    */
@@ -1244,7 +1269,8 @@ export const PeerService: GenService<{
     output: typeof CheckNodesResponseSchema;
   },
   /**
-   * Replaces the callee's keys if these are later, after it has learned which nodes are members.
+   * Replaces the callee's cluster keys if the given keys are newer. The callee first applies the membership
+   * records in the request.
    *
    * @generated from rpc hypercore.v1.PeerService.InstallKeys
    */
@@ -1257,7 +1283,8 @@ export const PeerService: GenService<{
   serviceDesc(file_hypercore_v1_peer, 0);
 
 /**
- * Tells a node from its clones, for nodes only. Implemented in agent/cluster/peer/instances.ts.
+ * Distinguishes a node from clones with the same identity. For nodes only. Implemented in
+ * agent/cluster/peer/instances.ts.
  *
  * @generated from service hypercore.v1.InstanceService
  */

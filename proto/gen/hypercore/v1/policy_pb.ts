@@ -68,7 +68,7 @@ export type GetPolicyResponse = Message<"hypercore.v1.GetPolicyResponse"> & {
   loadedAtMs: bigint;
 
   /**
-   * Reason if the current file is invalid, so that an earlier version stays active.
+   * Why the current policy file is invalid, in which case an earlier version stays active. Otherwise empty.
    *
    * @generated from field: string reload_error = 7;
    */
@@ -135,14 +135,16 @@ export type ExplainResponse = Message<"hypercore.v1.ExplainResponse"> & {
   mode: string;
 
   /**
-   * Violations by the request itself, on any node. It is refused unless all of them are advisory.
+   * Rules that the request itself violates, regardless of the node. The request is rejected unless all these
+   * violations are advisory.
    *
    * @generated from field: repeated hypercore.v1.PolicyViolation request_violations = 4;
    */
   requestViolations: PolicyViolation[];
 
   /**
-   * Admitting nodes, best first, then refusing ones by name.
+   * First the nodes that would admit the workload, best first. Then the nodes that would reject it, sorted by
+   * name.
    *
    * @generated from field: repeated hypercore.v1.NodeVerdict nodes = 5;
    */
@@ -171,7 +173,8 @@ export const ExplainResponseSchema: GenMessage<ExplainResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_policy, 3);
 
 /**
- * Allowed traffic. An empty list allows nothing.
+ * The network traffic that policies allow for a workload. If a direction is limited, an empty list allows
+ * nothing.
  *
  * @generated from message hypercore.v1.NetworkGrant
  */
@@ -182,7 +185,7 @@ export type NetworkGrant = Message<"hypercore.v1.NetworkGrant"> & {
   limitsEgress: boolean;
 
   /**
-   * For example "tcp 10.0.0.0/8 443, 8000-8100".
+   * Allowed outgoing traffic, for example "tcp 10.0.0.0/8 443, 8000-8100".
    *
    * @generated from field: repeated string egress = 2;
    */
@@ -194,7 +197,7 @@ export type NetworkGrant = Message<"hypercore.v1.NetworkGrant"> & {
   limitsIngress: boolean;
 
   /**
-   * For example "80" or "8000-8100".
+   * Allowed ports for incoming traffic, for example "80" or "8000-8100".
    *
    * @generated from field: repeated string ingress_ports = 4;
    */
@@ -220,7 +223,7 @@ export type PolicyViolation = Message<"hypercore.v1.PolicyViolation"> & {
   rule: string;
 
   /**
-   * Human-readable.
+   * Human-readable explanation of the violation.
    *
    * @generated from field: string reason = 2;
    */
@@ -268,7 +271,7 @@ export type NodeVerdict = Message<"hypercore.v1.NodeVerdict"> & {
   admitted: boolean;
 
   /**
-   * 0 to 1; zero also for a refusing node.
+   * Placement score from 0 to 1. Zero for a node that rejects the workload.
    *
    * @generated from field: double score = 4;
    */
@@ -304,14 +307,14 @@ export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   name: string;
 
   /**
-   * The weights of a node's terms add up to 1.
+   * Weight of this term in the score. The weights of a node's terms add up to 1.
    *
    * @generated from field: double weight = 2;
    */
   weight: number;
 
   /**
-   * 0 (worst) to 1 (best).
+   * Normalized value, from 0 (worst) to 1 (best).
    *
    * @generated from field: double value = 3;
    */
@@ -339,7 +342,7 @@ export const ScoreTermSchema: GenMessage<ScoreTerm> = /*@__PURE__*/
  */
 export const PolicyService: GenService<{
   /**
-   * The active policy of this agent, and the result of the last reload.
+   * Returns this agent's active policy, and the result of the last reload.
    *
    * @generated from rpc hypercore.v1.PolicyService.Get
    */
@@ -349,7 +352,7 @@ export const PolicyService: GenService<{
     output: typeof GetPolicyResponseSchema;
   },
   /**
-   * Ranks the nodes for a request, and lists the violated rules of the others. Starts nothing.
+   * Ranks the eligible nodes for a request, and lists the rules that the other nodes violate. Starts nothing.
    *
    * @generated from rpc hypercore.v1.PolicyService.Explain
    */

@@ -13,13 +13,14 @@ export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
   fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIn0KB1Byb2plY3QSDgoGZm9sZGVyGAEgASgJEigKBWZpbGVzGAIgAygLMhkuaHlwZXJjb3JlLnYxLlByb2plY3RGaWxlEhEKCWFyZ3VtZW50cxgDIAMoCRIPCgdtaXNzaW5nGAQgAygJEhQKDGRhdGFfZm9sZGVycxgFIAMoCSKjAQoLUHJvamVjdEZpbGUSDAoEcGF0aBgBIAEoCRIRCgRkYXRhGAIgASgMSACIAQESFAoMaXNfZGlyZWN0b3J5GAMgASgIEgwKBG1vZGUYBCABKA0SEAoDdWlkGAUgASgNSAGIAQESCwoDZ2lkGAYgASgNEg8KB3NlcnZpY2UYByABKAkSDgoGdGFyZ2V0GAggASgJQgcKBV9kYXRhQgYKBF91aWQiYQoLUHJvamVjdEhvbWUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg4KBmZvbGRlchgDIAEoCRIPCgdmaWxlX2lkGAQgASgJEhIKCnJlYWRfcGF0aHMYBSADKAkiPQoRR2V0UHJvamVjdFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEwoLaG9tZV9mb2xkZXIYCiABKAkiXQoSR2V0UHJvamVjdFJlc3BvbnNlEiYKB3Byb2plY3QYASABKAsyFS5oeXBlcmNvcmUudjEuUHJvamVjdBIQCghyZXZpc2lvbhgCIAEoBBINCgVjYXVzZRgDIAEoCWIGcHJvdG8z");
 
 /**
- * The files from which a client has made an application. Nodes only keep them; see agent/scheduling/apps/app_projects.ts.
+ * The files from which a client has created an application. Nodes only store these files; see
+ * agent/scheduling/apps/app_projects.ts.
  *
  * @generated from message hypercore.v1.Project
  */
 export type Project = Message<"hypercore.v1.Project"> & {
   /**
-   * Absolute path of the project's directory on that client.
+   * Absolute path of the project's directory on the client that deployed it.
    *
    * @generated from field: string folder = 1;
    */
@@ -31,14 +32,14 @@ export type Project = Message<"hypercore.v1.Project"> & {
   files: ProjectFile[];
 
   /**
-   * The flags that select its files and profiles, with paths as in `files`.
+   * The command-line flags that select the project's Compose files and profiles, with paths as in `files`.
    *
    * @generated from field: repeated string arguments = 3;
    */
   arguments: string[];
 
   /**
-   * What it needs besides, such as "the variable TAG of the shell".
+   * What the project needs that is not stored here, such as "the variable TAG of the shell".
    *
    * @generated from field: repeated string missing = 4;
    */
@@ -64,14 +65,15 @@ export const ProjectSchema: GenMessage<Project> = /*@__PURE__*/
  */
 export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   /**
-   * Relative to the project's directory; absolute if it lies outside.
+   * Path relative to the project's directory; absolute if the file is outside that directory.
    *
    * @generated from field: string path = 1;
    */
   path: string;
 
   /**
-   * For a directory, a tar archive. Absent if the file is the source of a mount. GetProject then adds the file, unless it is in a volume.
+   * The file's content, or a tar archive for a directory. Absent if the file is the source of a mount;
+   * GetProject then fills in the content, unless the file is in a volume.
    *
    * @generated from field: optional bytes data = 2;
    */
@@ -88,7 +90,7 @@ export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   mode: number;
 
   /**
-   * Only if services see the owner.
+   * Owner of the file. Set only if the owner is visible to services.
    *
    * @generated from field: optional uint32 uid = 5;
    */
@@ -100,7 +102,7 @@ export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   gid: number;
 
   /**
-   * The mount.
+   * If the file is the source of a mount: the service and the target path of that mount.
    *
    * @generated from field: string service = 7;
    */
@@ -126,7 +128,7 @@ export const ProjectFileSchema: GenMessage<ProjectFile> = /*@__PURE__*/
  */
 export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
   /**
-   * Only agents set these two.
+   * Name and id of the home node. Only agents set these two fields.
    *
    * @generated from field: string node = 1;
    */
@@ -138,14 +140,15 @@ export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
   nodeId: string;
 
   /**
-   * Absolute, without symbolic links. Empty in a request from a directory that is not a project, such as a home directory.
+   * Absolute path of the project's directory, without symbolic links. Empty in a request from a directory
+   * that is not a project, such as a user's home directory.
    *
    * @generated from field: string folder = 3;
    */
   folder: string;
 
   /**
-   * Its inode number and time of creation, which stay when it is renamed; empty if they are unknown.
+   * The directory's inode number and creation time, which identify it even after a rename; empty if unknown.
    *
    * @generated from field: string file_id = 4;
    */
@@ -176,8 +179,8 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
   application: string;
 
   /**
-   * Makes the called node the home node, with this directory as the project's directory, if the application has a home node. It needs the
-   * token in that node's data directory. The response is then empty.
+   * If set, and the application has a home node, makes the called node the new home node with this path as
+   * the project's directory. Requires the token in that node's data directory. The response is then empty.
    *
    * @generated from field: string home_folder = 10;
    */
@@ -201,7 +204,7 @@ export type GetProjectResponse = Message<"hypercore.v1.GetProjectResponse"> & {
   project?: Project | undefined;
 
   /**
-   * See AppRevision.
+   * Number and cause of the revision, as in AppRevision.
    *
    * @generated from field: uint64 revision = 2;
    */

@@ -22,7 +22,7 @@ export type ShowProofRequest = Message<"hypercore.v1.ShowProofRequest"> & {
   id: string;
 
   /**
-   * Number of newest proofs; zero for one.
+   * How many of the newest proofs to return; zero means one.
    *
    * @generated from field: uint32 count = 2;
    */
@@ -101,7 +101,7 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   result: string;
 
   /**
-   * Reason if it is not VALID.
+   * Why the result is not VALID.
    *
    * @generated from field: string reason = 3;
    */
@@ -129,7 +129,7 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   nodeId: string;
 
   /**
-   * Name of the node that verified them.
+   * Name of the node that verified the proofs.
    *
    * @generated from field: string verified_by = 7;
    */
@@ -253,8 +253,9 @@ export const ExportProofResponseSchema: GenMessage<ExportProofResponse> = /*@__P
   messageDesc(file_hypercore_v1_proof, 6);
 
 /**
- * Signed records of the resources that workloads used; also of stopped workloads while their log exists. An id field
- * accepts an id, or the name of an existing workload. Implemented in agent/trust/proof/proof_service.ts.
+ * Proofs: signed records of the resources that workloads used. They are also available for a stopped
+ * workload, as long as its proof log exists. An `id` field accepts an id, or the name of an existing
+ * workload. Implemented in agent/trust/proof/proof_service.ts.
  *
  * @generated from service hypercore.v1.ProofService
  */
@@ -276,7 +277,8 @@ export const ProofService: GenService<{
     output: typeof VerifyProofResponseSchema;
   },
   /**
-   * The complete log, preceded by the node's identity, for verification by other programs: see docs/reference/proofs.md.
+   * Returns the complete proof log, preceded by the node's identity, so that other programs can verify it.
+   * See docs/reference/proofs.md.
    *
    * @generated from rpc hypercore.v1.ProofService.Export
    */

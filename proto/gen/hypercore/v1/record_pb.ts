@@ -17,9 +17,9 @@ export const file_hypercore_v1_record: GenFile = /*@__PURE__*/
  */
 export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & {
   /**
-   * Empty for all versions.
-   * XOR of the digests of each bucket's records. The digest of a record is the first eight bytes of its signature, as a
-   * little-endian number; its bucket is the CRC-32 of its key modulo the number of buckets.
+   * For each bucket, the XOR of the digests of the caller's records in that bucket. Empty to request all
+   * versions. The digest of a record is the first eight bytes of its signature, as a little-endian number. A
+   * record's bucket is the CRC-32 of the key modulo the number of buckets.
    *
    * @generated from field: repeated fixed64 buckets = 1;
    */
@@ -33,8 +33,9 @@ export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & 
   maySplit: boolean;
 
   /**
-   * If there are any, only the versions in these parts of buckets are listed. The number of a part is 32 times its bucket, plus its
-   * index: the CRC-32 of the key divided by the number of buckets, modulo 32.
+   * If not empty, only the versions in these parts of buckets are listed. A part's number is 32 times the
+   * bucket number, plus the part's index. A record's index is the CRC-32 of the key divided by the number of
+   * buckets, modulo 32.
    *
    * @generated from field: repeated uint32 parts = 3;
    */
@@ -186,10 +187,11 @@ export const FetchRecordsRequestSchema: GenMessage<FetchRecordsRequest> = /*@__P
 /**
  * One revision of a record.
  *
- * signature is Ed25519 by the writer's identity over the ASCII text "hypercore/record/1", a line feed, and the JSON array (without spaces)
- * of key, counter, writer, at_ms, ancestors, whether it is sealed, and the content hash in hex: SHA-256 of the value, of a sealed one as
- * it is before sealing, empty for a tombstone; then revoked_writer, unless it is empty.
- * So a record can be sealed with another key without its writer.
+ * `signature` is Ed25519 by the writer's identity. It covers the ASCII text "hypercore/record/1", a line
+ * feed, and a JSON array without spaces. The array has key, counter, writer, at_ms, ancestors, whether the
+ * value is encrypted, the content hash in hex, and revoked_writer unless that is empty. The content hash is
+ * the SHA-256 of the plaintext value, and empty for a tombstone. Because the signature covers the plaintext,
+ * a record can be re-encrypted with another key without the writer.
  *
  * @generated from message hypercore.v1.Record
  */
@@ -207,51 +209,53 @@ export type Record = Message<"hypercore.v1.Record"> & {
   counter: bigint;
 
   /**
-   * Node id.
+   * Id of the node that wrote this revision.
    *
    * @generated from field: string writer = 3;
    */
   writer: string;
 
   /**
-   * By the writer's clock, milliseconds since the epoch.
+   * Time of the write by the writer's clock, in milliseconds since the epoch.
    *
    * @generated from field: int64 at_ms = 4;
    */
   atMs: bigint;
 
   /**
-   * Absent in a tombstone. A sealed one is a nonce of 12 bytes, and the AES-256-GCM of 16 random bytes and the value.
-   * Associated data: the JSON array of key, counter and writer.
+   * The record's value; absent in a tombstone. An encrypted value is a nonce of 12 bytes, followed by the
+   * AES-256-GCM encryption of 16 random bytes and the plaintext. The associated data is the JSON array of
+   * key, counter and writer.
    *
    * @generated from field: optional bytes value = 5;
    */
   value?: Uint8Array | undefined;
 
   /**
-   * Id of the key that seals the value; empty if it is not sealed.
+   * Id of the key with which the value is encrypted; empty if it is not encrypted.
    *
    * @generated from field: string sealed_with = 6;
    */
   sealedWith: string;
 
   /**
-   * SHA-256 of what a sealed value contains.
+   * For an encrypted value: SHA-256 of the decrypted content.
    *
    * @generated from field: bytes content_hash = 7;
    */
   contentHash: Uint8Array;
 
   /**
-   * Latest version of each earlier writer, newest first, at most eight, separated by spaces: counter, "@", first eight characters
-   * of the writer. A revision that is not covered was written concurrently.
+   * The history of this revision: the latest version by each earlier writer, newest first, at most eight,
+   * separated by spaces. Each has the form COUNTER@WRITER, with the first eight characters of the writer's
+   * id. A revision that is not in this history was written concurrently.
    *
    * @generated from field: string ancestors = 8;
    */
   ancestors: string;
 
   /**
-   * The writer's key, and the rotations that led to it as in its state.
+   * The writer's public key, and the key rotations that led to it, as in NodeStateResponse.
    *
    * @generated from field: bytes public_key = 9;
    */
@@ -268,7 +272,8 @@ export type Record = Message<"hypercore.v1.Record"> & {
   signature: Uint8Array;
 
   /**
-   * Id of a revoked node that wrote the value, which the writer has only signed again. Empty once an operator has confirmed it.
+   * If a revoked node wrote the value, and `writer` has only signed it again: the id of the revoked node.
+   * Empty once an operator has confirmed the value.
    *
    * @generated from field: string revoked_writer = 12;
    */
@@ -283,7 +288,7 @@ export const RecordSchema: GenMessage<Record> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_record, 4);
 
 /**
- * Entry of the file with a member's records. Later entries replace earlier ones.
+ * An entry in the file in which a member stores its records. Later entries replace earlier ones.
  *
  * @generated from message hypercore.v1.RecordFileEntry
  */
@@ -305,7 +310,7 @@ export type RecordFileEntry = Message<"hypercore.v1.RecordFileEntry"> & {
     case: "lost";
   } | {
     /**
-     * Key of a record that this node no longer has, without a tombstone.
+     * Key of a record that this node has deleted without leaving a tombstone.
      *
      * @generated from field: string forgotten = 3;
      */
@@ -363,7 +368,7 @@ export type RecordFileEntry_Progress = Message<"hypercore.v1.RecordFileEntry.Pro
   counter: bigint;
 
   /**
-   * Whether this node has ever had all records of another member.
+   * Whether this node has ever completed a full sync of records with another member.
    *
    * @generated from field: bool has_synced = 3;
    */
@@ -378,13 +383,14 @@ export const RecordFileEntry_ProgressSchema: GenMessage<RecordFileEntry_Progress
   messageDesc(file_hypercore_v1_record, 5, 1);
 
 /**
- * Records that every member stores. Members only; a member pulls what it lacks from one whose digest differs.
+ * Replicates the records that every member stores. A member pulls missing records from any member whose
+ * digest differs. For members only.
  *
  * @generated from service hypercore.v1.RecordService
  */
 export const RecordService: GenService<{
   /**
-   * Versions of the callee's records in the buckets whose digest differs from the caller's.
+   * Returns the versions of the callee's records, for the buckets whose digest differs from the caller's.
    *
    * @generated from rpc hypercore.v1.RecordService.ListVersions
    */
@@ -394,7 +400,7 @@ export const RecordService: GenService<{
     output: typeof ListVersionsResponseSchema;
   },
   /**
-   * The callee's current records with these keys; those that it no longer has are left out.
+   * Returns the callee's current records with these keys. Records that the callee no longer has are left out.
    *
    * @generated from rpc hypercore.v1.RecordService.FetchRecords
    */

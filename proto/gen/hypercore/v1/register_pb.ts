@@ -469,7 +469,8 @@ export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
  */
 export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
   /**
-   * Refused by a node whose store of votes has another id.
+   * Id of the vote store that the caller expects on the callee. A node whose store has a different id rejects
+   * the request.
    *
    * @generated from field: string voter_id = 1;
    */
@@ -491,7 +492,8 @@ export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
   value?: RegisterValue | undefined;
 
   /**
-   * The caller is a voter that recovers its votes. It is answered at once, also by a voter that has yet to recover its own.
+   * Whether the caller is a voter that is recovering its lost votes. Such a request is answered at once, even
+   * by a voter that has not recovered its own votes yet.
    *
    * @generated from field: bool is_recovery = 5;
    */
@@ -564,7 +566,7 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
   voterId: string;
 
   /**
-   * Digest of the stamps that the caller has from this voter.
+   * Digest of the stamps that the caller has previously received from this voter.
    *
    * @generated from field: bytes digest = 2;
    */
@@ -603,8 +605,9 @@ export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__P
   messageDesc(file_hypercore_v1_register, 13);
 
 /**
- * Votes on the registers of volumes, for nodes only. agent/storage/volumes/core/register.ts describes the protocol and the fields.
- * Implemented in agent/storage/volumes/registers.ts.
+ * The consensus protocol for the registers (agreed states) of volumes, for nodes only.
+ * agent/storage/volumes/core/register.ts describes the protocol and the fields. Implemented in
+ * agent/storage/volumes/registers.ts.
  *
  * @generated from service hypercore.v1.RegisterService
  */

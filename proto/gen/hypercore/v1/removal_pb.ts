@@ -17,7 +17,7 @@ export const file_hypercore_v1_removal: GenFile = /*@__PURE__*/
  */
 export type RemoveNodeRequest = Message<"hypercore.v1.RemoveNodeRequest"> & {
   /**
-   * Name or id.
+   * Name or id of the node to remove.
    *
    * @generated from field: string node = 1;
    */
@@ -53,7 +53,7 @@ export type RemovalPlan = Message<"hypercore.v1.RemovalPlan"> & {
   changes: string[];
 
   /**
-   * What prevents the removal, each with the way out.
+   * What blocks the removal, each with a remedy.
    *
    * @generated from field: repeated string obstacles = 4;
    */
@@ -225,7 +225,8 @@ export const RemovalService: GenService<{
     output: typeof RemovalPlanSchema;
   },
   /**
-   * Moves everything off a node, ends its membership, and stops its agent. Can be repeated after an interruption.
+   * Moves everything off a node, removes the node from the cluster, and stops its agent. Can be repeated
+   * after an interruption.
    *
    * @generated from rpc hypercore.v1.RemovalService.RemoveNode
    */
@@ -238,7 +239,8 @@ export const RemovalService: GenService<{
   serviceDesc(file_hypercore_v1_removal, 0);
 
 /**
- * What a node that is being removed asks of the others. Implemented in agent/operations/removal/successor.ts.
+ * Calls that a node makes to the remaining nodes while it is being removed. Implemented in
+ * agent/operations/removal/successor.ts.
  *
  * @generated from service hypercore.v1.SuccessorService
  */
@@ -254,7 +256,7 @@ export const SuccessorService: GenService<{
     output: typeof CatchUpResponseSchema;
   },
   /**
-   * Moves the caller's backups of a volume that the callee holds to a third node.
+   * Moves the caller's backups of a volume to a third node. The callee is the volume's primary.
    *
    * @generated from rpc hypercore.v1.SuccessorService.MoveBackups
    */
@@ -264,7 +266,8 @@ export const SuccessorService: GenService<{
     output: typeof MoveBackupsResponseSchema;
   },
   /**
-   * Makes the callee download an image from the members.
+   * Makes the callee download an image from other members, so that the cluster still has it after the
+   * removal.
    *
    * @generated from rpc hypercore.v1.SuccessorService.KeepImage
    */
@@ -274,7 +277,8 @@ export const SuccessorService: GenService<{
     output: typeof KeepImageResponseSchema;
   },
   /**
-   * Ends the caller's membership. In a cluster with enrolment, that closes the connection before the response.
+   * Removes the caller from the cluster. In a cluster with enrolment, this closes the connection before the
+   * response is sent.
    *
    * @generated from rpc hypercore.v1.SuccessorService.EndMembership
    */

@@ -34,7 +34,8 @@ export const GetProtectionsRequestSchema: GenMessage<GetProtectionsRequest> = /*
  */
 export type GetProtectionsResponse = Message<"hypercore.v1.GetProtectionsResponse"> & {
   /**
-   * Equal on all nodes with the same protections; empty without any.
+   * Identifies the set of protections, and is equal on all nodes that apply the same set. Empty if there are
+   * no protections.
    *
    * @generated from field: string version = 1;
    */
@@ -49,13 +50,15 @@ export const GetProtectionsResponseSchema: GenMessage<GetProtectionsResponse> = 
   messageDesc(file_hypercore_v1_route, 1);
 
 /**
- * Members only. Implemented in agent/cluster/state/route_protections.ts.
+ * Lets members check which route protections another node's proxy applies. Implemented in
+ * agent/cluster/state/route_protections.ts.
  *
  * @generated from service hypercore.v1.RouteService
  */
 export const RouteService: GenService<{
   /**
-   * The protections of an application's routes that the callee's proxy applies.
+   * Returns the version of the protections (such as passwords) that the callee's proxy applies to an
+   * application's routes.
    *
    * @generated from rpc hypercore.v1.RouteService.GetProtections
    */

@@ -19,7 +19,7 @@ export const file_hypercore_v1_schedule: GenFile = /*@__PURE__*/
  */
 export type CreateScheduleRequest = Message<"hypercore.v1.CreateScheduleRequest"> & {
   /**
-   * Five fields, or "@daily" and similar.
+   * Cron expression with five fields, or a shorthand such as "@daily".
    *
    * @generated from field: string cron = 1;
    */
@@ -57,7 +57,7 @@ export type CreateScheduleResponse = Message<"hypercore.v1.CreateScheduleRespons
   id: string;
 
   /**
-   * Milliseconds since the epoch.
+   * Time of the first run, in milliseconds since the epoch.
    *
    * @generated from field: int64 next_run_ms = 2;
    */
@@ -98,7 +98,7 @@ export const RunVoteRequestSchema: GenMessage<RunVoteRequest> = /*@__PURE__*/
  */
 export type RunVoteResponse = Message<"hypercore.v1.RunVoteResponse"> & {
   /**
-   * Why the member does not agree; empty if it does.
+   * Why the member denies its vote; empty if it grants the vote.
    *
    * @generated from field: string objection = 1;
    */
@@ -120,7 +120,7 @@ export const RunVoteResponseSchema: GenMessage<RunVoteResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_schedule, 3);
 
 /**
- * Sealed value of the record schedule/ID.
+ * Value of the encrypted record schedule/ID.
  *
  * @generated from message hypercore.v1.ScheduleRecord
  */
@@ -141,7 +141,7 @@ export type ScheduleRecord = Message<"hypercore.v1.ScheduleRecord"> & {
   createdAtMs: bigint;
 
   /**
-   * Name of the client that created it.
+   * Name of the client that created the schedule.
    *
    * @generated from field: string created_by = 4;
    */
@@ -161,7 +161,7 @@ export const ScheduleRecordSchema: GenMessage<ScheduleRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_schedule, 4);
 
 /**
- * Value of the record schedule-run/ID: the latest decision about its runs.
+ * Value of the record schedule-run/ID: the latest decision on whether to start a run of that schedule.
  *
  * @generated from message hypercore.v1.ScheduleRunRecord
  */
@@ -172,7 +172,7 @@ export type ScheduleRunRecord = Message<"hypercore.v1.ScheduleRunRecord"> & {
   dueMs: bigint;
 
   /**
-   * The runs up to this time are decided.
+   * All runs that were due up to this time have been either started or skipped.
    *
    * @generated from field: int64 settled_ms = 2;
    */
@@ -193,7 +193,8 @@ export type ScheduleRunRecord = Message<"hypercore.v1.ScheduleRunRecord"> & {
   starting: boolean;
 
   /**
-   * Number of decisions since the last start whose runs could not start. Those that a running one displaced do not count.
+   * How often runs could not be started since the last successful start. Runs that were skipped because the
+   * previous run was still active do not count.
    *
    * @generated from field: uint32 missed = 5;
    */
@@ -226,14 +227,14 @@ export const ScheduleService: GenService<{
   serviceDesc(file_hypercore_v1_schedule, 0);
 
 /**
- * Offered by nodes to each other. Implemented in agent/scheduling/cron/electors.ts.
+ * Votes between nodes on which node starts a scheduled run. Implemented in agent/scheduling/cron/electors.ts.
  *
  * @generated from service hypercore.v1.RunVoteService
  */
 export const RunVoteService: GenService<{
   /**
-   * Asks a member whether the calling node may decide about all runs up to a due time. A member agrees with only one
-   * node per due time, so that no two nodes can start the same run.
+   * Asks a member whether the calling node may decide about all runs up to a due time. A member votes for
+   * only one node per due time, so that no two nodes can start the same run.
    *
    * @generated from rpc hypercore.v1.RunVoteService.Vote
    */

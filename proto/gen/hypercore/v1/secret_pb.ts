@@ -99,7 +99,7 @@ export type SecretState = Message<"hypercore.v1.SecretState"> & {
   changedAtMs: bigint;
 
   /**
-   * Names of the workloads, services (APP/SERVICE) and schedules that use it.
+   * Names of the workloads, services (APP/SERVICE) and schedules that use the secret.
    *
    * @generated from field: repeated string used_by = 3;
    */
@@ -120,7 +120,7 @@ export const SecretStateSchema: GenMessage<SecretState> = /*@__PURE__*/
  */
 export type RegistryState = Message<"hypercore.v1.RegistryState"> & {
   /**
-   * Host, with a port if references have one.
+   * Host name of the registry, with a port if image references include one.
    *
    * @generated from field: string registry = 1;
    */
@@ -179,7 +179,7 @@ export const RemoveSecretResponseSchema: GenMessage<RemoveSecretResponse> = /*@_
  */
 export type LoginRequest = Message<"hypercore.v1.LoginRequest"> & {
   /**
-   * "docker.io" if empty.
+   * Host name of the registry; "docker.io" if empty.
    *
    * @generated from field: string registry = 1;
    */
@@ -225,7 +225,7 @@ export const LoginResponseSchema: GenMessage<LoginResponse> = /*@__PURE__*/
  */
 export type LogoutRequest = Message<"hypercore.v1.LogoutRequest"> & {
   /**
-   * "docker.io" if empty.
+   * Host name of the registry; "docker.io" if empty.
    *
    * @generated from field: string registry = 1;
    */
@@ -286,8 +286,8 @@ export const RegistryCredentialsSchema: GenMessage<RegistryCredentials> = /*@__P
   messageDesc(file_hypercore_v1_secret, 12);
 
 /**
- * Secrets of workloads, and credentials of registries. All members store them sealed, as records "secret/NAME" and "registry/HOST".
- * Implemented in agent/cluster/secrets/mod.ts.
+ * Secrets of workloads, and credentials of registries. All members store them encrypted, as records
+ * "secret/NAME" and "registry/HOST". Implemented in agent/cluster/secrets/mod.ts.
  *
  * @generated from service hypercore.v1.SecretService
  */
@@ -311,7 +311,7 @@ export const SecretService: GenService<{
     output: typeof ListSecretsResponseSchema;
   },
   /**
-   * Refused while a workload or schedule uses the secret.
+   * Deletes a secret. Fails while a workload or schedule uses the secret.
    *
    * @generated from rpc hypercore.v1.SecretService.Remove
    */

@@ -24,21 +24,21 @@ export type Setting = Message<"hypercore.v1.Setting"> & {
   name: string;
 
   /**
-   * Empty if it is not set. Of "acme-eab", only the key id is shown.
+   * The setting's values; empty if it is not set. For "acme-eab", only the key id is shown.
    *
    * @generated from field: repeated string values = 2;
    */
   values: string[];
 
   /**
-   * Whether it is not in force, because a revoked node wrote it or because it cannot be read.
+   * Whether the setting has no effect, because it is quarantined (a revoked node wrote it) or cannot be read.
    *
    * @generated from field: bool suspended = 3;
    */
   suspended: boolean;
 
   /**
-   * Names of the nodes whose own flag has another value, and wins there.
+   * Names of the nodes on which a command-line flag overrides this setting with a different value.
    *
    * @generated from field: repeated string differing_nodes = 4;
    */
@@ -70,7 +70,7 @@ export const ListSettingsRequestSchema: GenMessage<ListSettingsRequest> = /*@__P
  */
 export type ListSettingsResponse = Message<"hypercore.v1.ListSettingsResponse"> & {
   /**
-   * All of them, also those that are not set.
+   * All settings, including those that are not set.
    *
    * @generated from field: repeated hypercore.v1.Setting settings = 1;
    */
@@ -96,7 +96,8 @@ export type SetSettingRequest = Message<"hypercore.v1.SetSettingRequest"> & {
   name: string;
 
   /**
-   * As for the agent's flag; "hsts" takes one number with the unit s, m, h or d. None remove the setting.
+   * New values, as for the agent's flag; "hsts" takes one number with the unit s, m, h or d. An empty list
+   * removes the setting.
    *
    * @generated from field: repeated string values = 2;
    */
@@ -120,7 +121,7 @@ export type SetSettingResponse = Message<"hypercore.v1.SetSettingResponse"> & {
   setting?: Setting | undefined;
 
   /**
-   * Names of the nodes that have not confirmed the change. They apply it once they are reachable and well.
+   * Names of the nodes that have not confirmed the change. They apply it once they are reachable and healthy.
    *
    * @generated from field: repeated string pending_nodes = 2;
    */
@@ -135,7 +136,7 @@ export const SetSettingResponseSchema: GenMessage<SetSettingResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_settings, 4);
 
 /**
- * Value of the sealed record "setting/NAME".
+ * Value of the encrypted record "setting/NAME".
  *
  * @generated from message hypercore.v1.SettingRecord
  */
@@ -196,7 +197,7 @@ export const ApplySettingResponseSchema: GenMessage<ApplySettingResponse> = /*@_
   messageDesc(file_hypercore_v1_settings, 7);
 
 /**
- * The settings that hold on all nodes of the cluster. Implemented in agent/operations/settings/.
+ * Settings that apply to all nodes of the cluster. Implemented in agent/operations/settings/.
  *
  * @generated from service hypercore.v1.SettingsService
  */
@@ -224,7 +225,7 @@ export const SettingsService: GenService<{
   serviceDesc(file_hypercore_v1_settings, 0);
 
 /**
- * Calls between members.
+ * Lets a member push a changed setting to the other members.
  *
  * @generated from service hypercore.v1.SettingsPeerService
  */

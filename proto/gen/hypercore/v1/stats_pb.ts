@@ -41,7 +41,7 @@ export type ReadStatsResponse = Message<"hypercore.v1.ReadStatsResponse"> & {
   workloads: WorkloadStats[];
 
   /**
-   * Reasons of nodes that did not answer, by node name.
+   * The nodes that did not respond: node name to the reason.
    *
    * @generated from field: map<string, string> missing = 2;
    */
@@ -70,28 +70,28 @@ export type WorkloadStats = Message<"hypercore.v1.WorkloadStats"> & {
   name: string;
 
   /**
-   * Name of its node.
+   * Name of the workload's node.
    *
    * @generated from field: string node = 3;
    */
   node: string;
 
   /**
-   * Time of the measurement by a clock of the node that is never set.
+   * Time of the measurement by the node's monotonic clock, in microseconds.
    *
    * @generated from field: uint64 clock_us = 4;
    */
   clockUs: bigint;
 
   /**
-   * CPU time of all its processes.
+   * CPU time of all the workload's processes, in microseconds.
    *
    * @generated from field: uint64 cpu_us = 5;
    */
   cpuUs: bigint;
 
   /**
-   * Without files that the kernel keeps in memory only to read them faster.
+   * Memory in use, without the page cache that the kernel can reclaim.
    *
    * @generated from field: uint64 memory_bytes = 6;
    */

@@ -80,7 +80,7 @@ export const SendTerminalResponseSchema: GenMessage<SendTerminalResponse> = /*@_
  */
 export const TerminalService: GenService<{
   /**
-   * Starts a process, which ends with this call at the latest.
+   * Starts a process and streams its output. The process does not outlive this call.
    *
    * @generated from rpc hypercore.v1.TerminalService.Open
    */

@@ -41,35 +41,38 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   createdAtMs: bigint;
 
   /**
-   * Name of the client that created it.
+   * Name of the client that created the token.
    *
    * @generated from field: string created_by = 5;
    */
   createdBy: string;
 
   /**
-   * 0 for never.
+   * When the token expires, in milliseconds since the epoch; 0 for never.
    *
    * @generated from field: int64 expires_at_ms = 6;
    */
   expiresAtMs: bigint;
 
   /**
-   * Domains that the workloads of the scope may have. "*.example.org" includes the names directly below it.
+   * Domains that the workloads in the token's scope may use. "*.example.org" includes the names directly
+   * below that domain.
    *
    * @generated from field: repeated string domains = 10;
    */
   domains: string[];
 
   /**
-   * Host ports that they may have besides a share of 80 and 443: "8080" or "9000-9099".
+   * Host ports that the workloads in the token's scope may use besides the shared ports 80 and 443, such as
+   * "8080" or "9000-9099".
    *
    * @generated from field: repeated string ports = 11;
    */
   ports: string[];
 
   /**
-   * Repositories whose images they may run besides their own builds, such as "nginx" or "ghcr.io/shop/**".
+   * Repositories whose images the workloads in the token's scope may run besides their own builds, such as
+   * "nginx" or "ghcr.io/shop/**".
    *
    * @generated from field: repeated string images = 12;
    */
@@ -136,7 +139,7 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
   ttlMs: bigint;
 
   /**
-   * As in ApiToken; only with a scope.
+   * The domains, ports and images that the token may use, as in ApiToken. Only for a token with a scope.
    *
    * @generated from field: repeated string domains = 10;
    */
@@ -294,7 +297,7 @@ export const TokenService: GenService<{
     output: typeof ListTokensResponseSchema;
   },
   /**
-   * Also ends the open calls of the token.
+   * Deletes a token, and aborts the calls in progress that use it.
    *
    * @generated from rpc hypercore.v1.TokenService.Remove
    */
@@ -304,8 +307,8 @@ export const TokenService: GenService<{
     output: typeof RemoveTokenResponseSchema;
   },
   /**
-   * Replaces the key of the certificates that agents create for their APIs, which tokens refer to. Clients with older tokens need
-   * the new pin.
+   * Replaces the key of the API certificates that agents generate. Tokens pin this key, so clients with older
+   * tokens need the new pin.
    *
    * @generated from rpc hypercore.v1.TokenService.ReplaceKey
    */

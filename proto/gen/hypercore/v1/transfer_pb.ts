@@ -24,7 +24,8 @@ export type DescribeVolumesRequest = Message<"hypercore.v1.DescribeVolumesReques
   id: string;
 
   /**
-   * Ids of the other workloads of its group. The callee refuses if the group has any more.
+   * Ids of the other members of the workload's group. The callee rejects the request if the group has a
+   * member that is not listed.
    *
    * @generated from field: repeated string companion_ids = 2;
    */
@@ -65,7 +66,7 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   name: string;
 
   /**
-   * Name or id of the workload that has it, and the path there.
+   * Name or id of the workload that mounts the volume, and the mount's path in that workload.
    *
    * @generated from field: string workload = 2;
    */
@@ -82,7 +83,7 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   sizeBytes: bigint;
 
   /**
-   * Id and current epoch of the volume; empty for an anonymous one.
+   * Id, generation and current epoch of the volume; empty for an anonymous volume.
    *
    * @generated from field: string id = 5;
    */
@@ -99,14 +100,15 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   epoch: number;
 
   /**
-   * Whether it moves by promoting a mirror, instead of by copying files.
+   * Whether the volume moves by promoting a mirror, instead of by copying files.
    *
    * @generated from field: bool is_mirrored = 8;
    */
   isMirrored: boolean;
 
   /**
-   * Set if its files have large holes, and the rsync of its node can compress them. Never set by 0.4.0.
+   * Set if the volume has files with large holes, and the source node's rsync can compress them. Never set by
+   * 0.4.0.
    *
    * @generated from field: bool offers_compression = 9;
    */
@@ -125,7 +127,7 @@ export const TransferredVolumeSchema: GenMessage<TransferredVolume> = /*@__PURE_
  */
 export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   /**
-   * Id of the workload (empty during Take), and the name of its volume.
+   * Id of the workload (empty during Take), and the name of the volume to read.
    *
    * @generated from field: string id = 1;
    */
@@ -172,7 +174,7 @@ export const ReadVolumeRequestSchema: GenMessage<ReadVolumeRequest> = /*@__PURE_
   messageDesc(file_hypercore_v1_transfer, 3);
 
 /**
- * Sent once.
+ * The only message in the stream of TransferService.Read.
  *
  * @generated from message hypercore.v1.ReadVolumeResponse
  */
@@ -185,7 +187,7 @@ export type ReadVolumeResponse = Message<"hypercore.v1.ReadVolumeResponse"> & {
   startedAtMs: bigint;
 
   /**
-   * What the caller needs to open the stream: its ticket, and the callee's certificate, PEM.
+   * What the caller needs to open the byte stream: a ticket, and the callee's certificate in PEM.
    *
    * @generated from field: bytes ticket = 2;
    */
@@ -214,14 +216,14 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   id: string;
 
   /**
-   * Lowest generation for the caller's instance.
+   * Lowest generation that the caller's new instance may get.
    *
    * @generated from field: uint64 generation = 2;
    */
   generation: bigint;
 
   /**
-   * Lease time from the response on, milliseconds.
+   * How long the workload stays stopped without a renewal, in milliseconds from the response.
    *
    * @generated from field: uint32 lease_ms = 3;
    */
@@ -233,7 +235,8 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   companionIds: string[];
 
   /**
-   * Names of the volumes that the caller has copied. The callee refuses if the group has others by now.
+   * Names of the volumes that the caller has copied. The callee rejects the request if the group has gained
+   * other volumes since.
    *
    * @generated from field: repeated string volumes = 5;
    */
@@ -281,7 +284,7 @@ export type RenewHoldRequest = Message<"hypercore.v1.RenewHoldRequest"> & {
   generation: bigint;
 
   /**
-   * Lease time, milliseconds. Zero ends the hold.
+   * New lease time, in milliseconds. Zero ends the lease, so that the callee restarts the workload.
    *
    * @generated from field: uint32 lease_ms = 3;
    */
@@ -371,7 +374,7 @@ export const AcceptVolumesRequestSchema: GenMessage<AcceptVolumesRequest> = /*@_
  */
 export type AcceptVolumesResponse = Message<"hypercore.v1.AcceptVolumesResponse"> & {
   /**
-   * Those that the callee has.
+   * Names of the requested volumes that the callee has.
    *
    * @generated from field: repeated string names = 1;
    */
@@ -416,14 +419,16 @@ export const TakeVolumesResponseSchema: GenMessage<TakeVolumesResponse> = /*@__P
   messageDesc(file_hypercore_v1_transfer, 14);
 
 /**
- * Transfer of a workload's volumes between nodes, as part of a move. The node that gets the workload calls the one that
- * has it; only Accept and Take go the other way. Implemented in agent/scheduling/moves/transfer_service.ts.
+ * Transfers a workload's volumes between nodes, as part of a move. The destination node calls the source
+ * node; only Accept and Take go in the other direction. Implemented in
+ * agent/scheduling/moves/transfer_service.ts.
  *
  * @generated from service hypercore.v1.TransferService
  */
 export const TransferService: GenService<{
   /**
-   * Returns the volumes of a workload that the callee runs, with those of its group.
+   * Returns the volumes of a workload that the callee runs, and the volumes of the other members of the
+   * workload's group.
    *
    * @generated from rpc hypercore.v1.TransferService.Describe
    */
@@ -433,8 +438,8 @@ export const TransferService: GenService<{
     output: typeof DescribeVolumesResponseSchema;
   },
   /**
-   * Connects the caller's rsync with one on the callee that sends a volume, by a byte stream between the nodes that the caller
-   * opens. The call ends when the callee's rsync has ended.
+   * Starts an rsync on the callee that sends a volume. The caller opens a byte stream between the nodes to
+   * connect its own rsync. The call ends when the callee's rsync has exited.
    *
    * @generated from rpc hypercore.v1.TransferService.Read
    */
@@ -444,8 +449,8 @@ export const TransferService: GenService<{
     output: typeof ReadVolumeResponseSchema;
   },
   /**
-   * Ends the processes of the workload and its companions, so that the rest of their data can be copied. The callee starts
-   * them again when the lease expires, unless it has given the workload away.
+   * Stops the workload and the other members of its group, so that the remaining data can be copied. The
+   * callee restarts them when the lease expires, unless it has handed the workload over.
    *
    * @generated from rpc hypercore.v1.TransferService.Hold
    */
@@ -455,7 +460,7 @@ export const TransferService: GenService<{
     output: typeof HoldResponseSchema;
   },
   /**
-   * Extends the lease of a hold; refused if it has expired.
+   * Extends the lease that Hold has granted. Fails if the lease has expired.
    *
    * @generated from rpc hypercore.v1.TransferService.Renew
    */
@@ -465,8 +470,8 @@ export const TransferService: GenService<{
     output: typeof RenewHoldResponseSchema;
   },
   /**
-   * Releases the held workload and its volumes for the caller, and removes its companions. The caller repeats the call
-   * until it is answered.
+   * Hands the stopped workload and its volumes over to the caller, and removes the other members of the
+   * workload's group. The caller repeats the call until it gets a response.
    *
    * @generated from rpc hypercore.v1.TransferService.Give
    */
@@ -476,7 +481,7 @@ export const TransferService: GenService<{
     output: typeof GiveResponseSchema;
   },
   /**
-   * Tells the callee that it has been given these volumes. The caller then deletes its copies.
+   * Tells the callee that these volumes have been handed over to it. The caller then deletes its own copies.
    *
    * @generated from rpc hypercore.v1.TransferService.Accept
    */
@@ -486,7 +491,8 @@ export const TransferService: GenService<{
     output: typeof AcceptVolumesResponseSchema;
   },
   /**
-   * Has the callee fetch volumes that no workload uses, all mirrored or all plain. Accept must follow for plain ones.
+   * Makes the callee fetch volumes that no workload uses. The volumes must be either all mirrored or all
+   * plain directories. For plain directories, Accept must follow.
    *
    * @generated from rpc hypercore.v1.TransferService.Take
    */

@@ -13,7 +13,8 @@ export const file_hypercore_v1_tunnel: GenFile = /*@__PURE__*/
   fileDesc("ChloeXBlcmNvcmUvdjEvdHVubmVsLnByb3RvEgxoeXBlcmNvcmUudjEiTAoMVHVubmVsUmVjb3JkEgwKBGtpbmQYASABKAkSDAoEaG9zdBgCIAEoCRIMCgRwb3J0GAMgASgNEhIKCnB1YmxpY19rZXkYBCABKAwiZgoKVHVubmVsUGF0aBIPCgdub2RlX2lkGAEgASgJEgwKBGtpbmQYAiABKAkSDAoEcG9ydBgDIAEoDRIOCgZzdGF0dXMYBCABKAkSCwoDbXR1GAUgASgNEg4KBnJlYXNvbhgGIAEoCWIGcHJvdG8z");
 
 /**
- * Value of the record tunnel/NODE-ID: a node's end of the tunnel. It counts only if that node has signed it.
+ * Value of the record tunnel/NODE-ID: a node's tunnel endpoint. The record is valid only if that node has
+ * signed it.
  *
  * @generated from message hypercore.v1.TunnelRecord
  */
@@ -53,7 +54,7 @@ export const TunnelRecordSchema: GenMessage<TunnelRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_tunnel, 0);
 
 /**
- * The way through the tunnel from one node to another.
+ * State of the tunnel connection from one node to another.
  *
  * @generated from message hypercore.v1.TunnelPath
  */
@@ -90,7 +91,7 @@ export type TunnelPath = Message<"hypercore.v1.TunnelPath"> & {
   mtu: number;
 
   /**
-   * With "unusable": why.
+   * If the status is "unusable": why the two ends are incompatible.
    *
    * @generated from field: string reason = 6;
    */

@@ -22,21 +22,21 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   name: string;
 
   /**
-   * Name of the node that has its data.
+   * Name of the node that has the volume's data.
    *
    * @generated from field: string node = 2;
    */
   node: string;
 
   /**
-   * True if it was created for a path that an image declares as a volume.
+   * True if the volume was created for a path that an image declares as a volume.
    *
    * @generated from field: bool anonymous = 3;
    */
   anonymous: boolean;
 
   /**
-   * Name or id of the last workload that mounted it, and the path there.
+   * Name or id of the last workload that mounted the volume, and the mount's path in that workload.
    *
    * @generated from field: string workload = 4;
    */
@@ -53,28 +53,28 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   createdAtMs: bigint;
 
   /**
-   * Id of the workload that has it now; empty for none.
+   * Id of the workload that currently uses the volume; empty for none.
    *
    * @generated from field: string used_by = 7;
    */
   usedBy: string;
 
   /**
-   * Path of its data on the node.
+   * Path of the volume's data on the node.
    *
    * @generated from field: string path = 8;
    */
   path: string;
 
   /**
-   * Size of its files. Only with `sizes`.
+   * Total size of the volume's files. Set only if the request has `sizes`.
    *
    * @generated from field: optional uint64 size_bytes = 9;
    */
   sizeBytes?: bigint | undefined;
 
   /**
-   * Why its data cannot be used now; empty if it can.
+   * Why the volume's data cannot be used now; empty if it can.
    *
    * @generated from field: string problem = 10;
    */
@@ -88,7 +88,8 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   backups: VolumeBackup[];
 
   /**
-   * A name that is removed and used again gets another id. An anonymous volume has its name as id.
+   * Unique id. A volume that is removed and created again under the same name gets a new id. An anonymous
+   * volume's id is its name.
    *
    * @generated from field: string id = 12;
    */
@@ -100,7 +101,8 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   nodeId: string;
 
   /**
-   * Time of the backup from which it was restored; zero if it was not, or an operator has acknowledged it.
+   * Time of the backup from which the volume was restored. Zero if it was not restored, or an operator has
+   * acknowledged the restore.
    *
    * @generated from field: int64 restored_at_ms = 14;
    */
@@ -114,7 +116,8 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   copies: VolumeCopy[];
 
   /**
-   * Number of copies that it should have, and the size of its file system; zero for a plain directory.
+   * Number of copies that the volume should have, and the size of the volume's file system; zero for a plain
+   * directory.
    *
    * @generated from field: uint32 wanted_copies = 21;
    */
@@ -126,14 +129,16 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   capacityBytes: bigint;
 
   /**
-   * Whether the volume was given no size, so that its capacity follows the free space on the disks of its copies.
+   * Whether the volume has no fixed size, so that the capacity follows the free space on the disks that store
+   * the copies.
    *
    * @generated from field: bool grows = 25;
    */
   grows: boolean;
 
   /**
-   * Whether it is a disk image, and so has snapshots. Without mirrors, its numbers of copies are zero.
+   * Whether the volume is a disk image, and so supports snapshots. For a disk image without mirrors,
+   * wanted_copies and min_copies are zero.
    *
    * @generated from field: bool snapshots = 26;
    */
@@ -154,7 +159,8 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   minCopies: number;
 
   /**
-   * How writes reach the copies ("one-trip", "two-trip" or "buffered"), and why. Empty without a mount.
+   * How writes reach the copies, and why: "one-trip" (the fastest, one network round trip per write),
+   * "two-trip" (slower) or "buffered". Empty if the volume is not mounted.
    *
    * @generated from field: string data_path = 40;
    */
@@ -185,14 +191,14 @@ export const VolumeSchema: GenMessage<Volume> = /*@__PURE__*/
  */
 export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   /**
-   * Name of its node.
+   * Name of the node that stores this copy.
    *
    * @generated from field: string node = 1;
    */
   node: string;
 
   /**
-   * "in sync", "catching up", "missing" or "unconfirmed".
+   * "in sync", "catching up" (being resynced), "missing" or "unconfirmed".
    *
    * @generated from field: string state = 2;
    */
@@ -223,14 +229,14 @@ export const VolumeCopySchema: GenMessage<VolumeCopy> = /*@__PURE__*/
  */
 export type VolumeBackup = Message<"hypercore.v1.VolumeBackup"> & {
   /**
-   * Time as of which it is consistent.
+   * Point in time that the backup captures, in milliseconds since the epoch.
    *
    * @generated from field: int64 at_ms = 1;
    */
   atMs: bigint;
 
   /**
-   * Names of the nodes that store it.
+   * Names of the nodes that store the backup.
    *
    * @generated from field: repeated string nodes = 2;
    */
@@ -256,7 +262,7 @@ export type ListVolumesRequest = Message<"hypercore.v1.ListVolumesRequest"> & {
   name: string;
 
   /**
-   * Also measures their files.
+   * Whether to also measure the total size of each volume's files.
    *
    * @generated from field: bool sizes = 2;
    */
@@ -280,21 +286,22 @@ export type ListVolumesResponse = Message<"hypercore.v1.ListVolumesResponse"> & 
   volumes: Volume[];
 
   /**
-   * Reasons of nodes that did not answer, by node name.
+   * The nodes that did not respond: node name to the reason.
    *
    * @generated from field: map<string, string> missing = 2;
    */
   missing: { [key: string]: string };
 
   /**
-   * Only between nodes: ids of the volumes whose copies on the answering node receive no writes from another, as after a reboot.
+   * Only between nodes: ids of the volumes whose mirror copies on the responding node are not receiving
+   * writes from a primary, as after a reboot.
    *
    * @generated from field: repeated string closed_mirrors = 3;
    */
   closedMirrors: string[];
 
   /**
-   * Also those whose volume does not exist yet.
+   * Running operations on volumes, including volumes that do not exist yet.
    *
    * @generated from field: repeated hypercore.v1.VolumeOperation operations = 4;
    */
@@ -309,13 +316,13 @@ export const ListVolumesResponseSchema: GenMessage<ListVolumesResponse> = /*@__P
   messageDesc(file_hypercore_v1_volume, 4);
 
 /**
- * Running work on a volume that takes longer with more data.
+ * A running operation on a volume whose duration depends on the amount of data.
  *
  * @generated from message hypercore.v1.VolumeOperation
  */
 export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   /**
-   * Name of the volume, and of its last workload if the working node knows that.
+   * Name of the volume, and of the last workload that mounted it, if the node that does the work knows that.
    *
    * @generated from field: string volume = 1;
    */
@@ -327,7 +334,8 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   workload: string;
 
   /**
-   * "backup", "backup-copy", "backup-read", "upload", "restore", "conversion", "catch-up", "comparison", "move", "export" or "import".
+   * "backup", "backup-copy", "backup-read", "upload", "restore", "conversion", "catch-up" (a resync),
+   * "comparison", "move", "export" or "import".
    *
    * @generated from field: string kind = 3;
    */
@@ -341,7 +349,7 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   node: string;
 
   /**
-   * Of the current pass. The total can be an estimate, and is zero if it is unknown.
+   * Progress of the current pass. The total can be an estimate, and is zero if unknown.
    *
    * @generated from field: double done_bytes = 5;
    */
@@ -353,7 +361,7 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   totalBytes: number;
 
   /**
-   * Average of the last 30 seconds.
+   * Transfer rate, averaged over the last 30 seconds.
    *
    * @generated from field: double bytes_per_second = 7;
    */
@@ -407,7 +415,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
   name: string;
 
   /**
-   * Name or id of its node; required if several nodes have a volume with this name.
+   * Name or id of the volume's node; required if several nodes have a volume with this name.
    *
    * @generated from field: string node = 2;
    */
@@ -451,14 +459,15 @@ export type SetAsideVolumeRequest = Message<"hypercore.v1.SetAsideVolumeRequest"
   name: string;
 
   /**
-   * As in RemoveVolumeRequest.
+   * Name or id of the volume's node; required if several nodes have a volume with this name.
    *
    * @generated from field: string node = 2;
    */
   node: string;
 
   /**
-   * Set if the volume is an anonymous one that its service gets anew from the image. `check` does not warn of the data that is kept.
+   * Set if this is an anonymous volume that is being replaced by a fresh one from the service's image.
+   * `check` then does not warn about the data that is set aside.
    *
    * @generated from field: bool is_renewal = 3;
    */
@@ -531,14 +540,15 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
   name: string;
 
   /**
-   * Name or id of its node; required if several nodes have a volume with this name.
+   * Name or id of the volume's node; required if several nodes have a volume with this name.
    *
    * @generated from field: string node = 2;
    */
   node: string;
 
   /**
-   * Only between nodes: the caller does not keep workloads from starting, so the archive must come from a snapshot.
+   * Only between nodes: requires that the archive is read from a snapshot, because the caller does not
+   * prevent workloads from starting meanwhile.
    *
    * @generated from field: bool from_snapshot = 3;
    */
@@ -616,7 +626,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
   name: string;
 
   /**
-   * Name or id of the node for it; the callee by default.
+   * Name or id of the node on which to create the volume; the called node by default.
    *
    * @generated from field: string node = 2;
    */
@@ -635,7 +645,7 @@ export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE_
  */
 export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> & {
   /**
-   * Name of its node.
+   * Name of the node on which the volume was created.
    *
    * @generated from field: string node = 1;
    */
@@ -683,7 +693,7 @@ export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
   sizeBytes: bigint;
 
   /**
-   * Number of copies that its workloads will ask for; zero for none.
+   * Number of copies that the volume's workloads will request; zero if they request none.
    *
    * @generated from field: uint32 copies = 2;
    */
@@ -729,21 +739,22 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
   nodeName: string;
 
   /**
-   * Name of the application or workload, or id of the schedule; empty for a workload that has none of them, or runs once.
+   * Name of the application or workload, or id of the schedule. Empty for a workload that has no such name or
+   * id, or that runs only once.
    *
    * @generated from field: string owner = 2;
    */
   owner: string;
 
   /**
-   * Name of the service; the owner if it is no application.
+   * Name of the service. Equal to `owner` if the owner is not an application.
    *
    * @generated from field: string service = 3;
    */
   service: string;
 
   /**
-   * Number of the replica if each has a node of its own; otherwise 1.
+   * Number of the replica, if each replica runs on a different node; otherwise 1.
    *
    * @generated from field: uint32 slot = 4;
    */
@@ -777,7 +788,8 @@ export const VolumeService: GenService<{
     output: typeof ListVolumesResponseSchema;
   },
   /**
-   * Returns only the operations of List. Cheap enough to be polled; nodes that do not answer at once are left out.
+   * Returns only the running operations that List also reports. Cheap enough to be polled; nodes that do not
+   * respond at once are left out.
    *
    * @generated from rpc hypercore.v1.VolumeService.ListOperations
    */
@@ -787,7 +799,7 @@ export const VolumeService: GenService<{
     output: typeof ListOperationsResponseSchema;
   },
   /**
-   * Deletes a volume and its data. Refused while a workload has it.
+   * Deletes a volume and its data. Fails while a workload uses the volume.
    *
    * @generated from rpc hypercore.v1.VolumeService.Remove
    */
@@ -797,7 +809,8 @@ export const VolumeService: GenService<{
     output: typeof RemoveVolumeResponseSchema;
   },
   /**
-   * Frees the name of a volume, and keeps its data as a new volume without mirrors. Refused like Remove.
+   * Frees the name of a volume, and keeps the data as a new volume without mirrors. Fails while a workload
+   * uses the volume.
    *
    * @generated from rpc hypercore.v1.VolumeService.SetAside
    */
@@ -807,7 +820,8 @@ export const VolumeService: GenService<{
     output: typeof SetAsideVolumeResponseSchema;
   },
   /**
-   * Returns the files of a volume as a tar archive. A volume in use is read from a snapshot, and refused if it is a plain folder.
+   * Returns the files of a volume as a tar archive. A volume in use is read from a snapshot. That fails for a
+   * plain directory, which has no snapshots.
    *
    * @generated from rpc hypercore.v1.VolumeService.Export
    */
@@ -817,7 +831,8 @@ export const VolumeService: GenService<{
     output: typeof ExportVolumeResponseSchema;
   },
   /**
-   * Creates a volume with the files of a tar archive. It exists only if the archive is complete.
+   * Creates a volume with the files of a tar archive. The volume is created only if the archive arrives
+   * completely.
    *
    * @generated from rpc hypercore.v1.VolumeService.Import
    */

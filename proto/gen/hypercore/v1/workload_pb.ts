@@ -126,7 +126,8 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
   vm?: VirtualMachine | undefined;
 
   /**
-   * Empty on a node of version 0.4.0.
+   * Mounts whose source was replaced on the host while the workload was running. Empty on a node that runs
+   * 0.4.0.
    *
    * @generated from field: repeated hypercore.v1.ReplacedMount replaced_mounts = 10;
    */
@@ -141,7 +142,8 @@ export const InspectResponseSchema: GenMessage<InspectResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 2);
 
 /**
- * A mount of a running workload whose source path leads to other files than the workload has.
+ * A mount of a running workload whose source path on the host now leads to different files than the workload
+ * sees.
  *
  * @generated from message hypercore.v1.ReplacedMount
  */
@@ -171,14 +173,15 @@ export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
   cause: string;
 
   /**
-   * For "renamed" its path now, for "hidden" the later mount's mount point, and for "unmounted" what was mounted. Empty if unknown.
+   * For "renamed": the old source's new path. For "hidden": the mount point of the later mount. For
+   * "unmounted": what was mounted. Empty if unknown.
    *
    * @generated from field: string location = 5;
    */
   location: string;
 
   /**
-   * Whether the old source has files, or may have.
+   * Whether the old source contains files, or might.
    *
    * @generated from field: bool has_files = 6;
    */
@@ -274,7 +277,7 @@ export type SuspendRequest = Message<"hypercore.v1.SuspendRequest"> & {
   id: string;
 
   /**
-   * As in RestartRequest.
+   * Time between the stop signal and SIGKILL; by default, the workload's own setting.
    *
    * @generated from field: optional uint32 grace_ms = 2;
    */
@@ -341,7 +344,7 @@ export type ExtendRequest = Message<"hypercore.v1.ExtendRequest"> & {
   id: string;
 
   /**
-   * Time from now for which it is to live, seconds; by default the ttl_seconds of its spawn.
+   * New time to live, in seconds from now; by default the ttl_seconds of the spawn request.
    *
    * @generated from field: uint32 ttl_seconds = 2;
    */
@@ -360,7 +363,7 @@ export const ExtendRequestSchema: GenMessage<ExtendRequest> = /*@__PURE__*/
  */
 export type ExtendResponse = Message<"hypercore.v1.ExtendResponse"> & {
   /**
-   * When it is removed, milliseconds since the epoch.
+   * When the workload will be removed, in milliseconds since the epoch.
    *
    * @generated from field: int64 expires_at_ms = 1;
    */
@@ -464,7 +467,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
   tail?: number | undefined;
 
   /**
-   * `position` of an earlier chunk, after which the log continues.
+   * Resumes the log after an earlier chunk: the LogChunk.position of that chunk.
    *
    * @generated from field: string after = 4;
    */
@@ -517,7 +520,8 @@ export type LogChunk = Message<"hypercore.v1.LogChunk"> & {
   data: Uint8Array;
 
   /**
-   * For `after`: where the log continues, also on another node. Its form may change.
+   * Opaque position to pass as StreamLogsRequest.after in order to resume, even on another node. The format
+   * may change.
    *
    * @generated from field: string position = 2;
    */
@@ -609,7 +613,8 @@ export type ExecStart = Message<"hypercore.v1.ExecStart"> & {
   window?: WindowSize | undefined;
 
   /**
-   * The call ends after `started`. The process has no input, output or terminal, and outlives the agent.
+   * Runs the process in the background, and ends the call after `started`. The process has no input, output
+   * or terminal, and outlives the agent.
    *
    * @generated from field: bool detached = 9;
    */
@@ -738,7 +743,7 @@ export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
   args: string[];
 
   /**
-   * These three are as in ExecStart.
+   * Environment, working directory and user, as in ExecStart.
    *
    * @generated from field: repeated string env = 3;
    */
@@ -762,7 +767,7 @@ export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
   stdin: string;
 
   /**
-   * Counted from the start of the command; a minute by default, and at most an hour.
+   * Timeout in milliseconds from the start of the command; a minute by default, and at most an hour.
    *
    * @generated from field: uint32 timeout_ms = 7;
    */
@@ -783,21 +788,22 @@ export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
  */
 export type ExecSyncResponse = Message<"hypercore.v1.ExecSyncResponse"> & {
   /**
-   * "exited", or why the command was killed with its process group: "timeout", or "output-limit" for more than 1 MiB of both streams.
+   * "exited", or why the command's process group was killed: "timeout", or "output-limit" if standard output
+   * and standard error together exceeded 1 MiB.
    *
    * @generated from field: string status = 1;
    */
   status: string;
 
   /**
-   * 137 unless the status is "exited".
+   * The command's exit code if the status is "exited"; otherwise 137.
    *
    * @generated from field: optional uint32 exit_code = 2;
    */
   exitCode?: number | undefined;
 
   /**
-   * The output until then. Bytes that are not UTF-8 become U+FFFD.
+   * The output until the command exited or was killed. Bytes that are not UTF-8 become U+FFFD.
    *
    * @generated from field: optional string stdout = 3;
    */
@@ -910,7 +916,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
     case: "signal";
   } | {
     /**
-     * As in ExecRequest.
+     * Ends the session after all earlier messages were delivered; no exit code follows.
      *
      * @generated from field: bool detach = 6;
      */
@@ -1017,7 +1023,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
   type: string;
 
   /**
-   * Human-readable.
+   * Human-readable description of the event.
    *
    * @generated from field: string detail = 4;
    */
@@ -1057,7 +1063,8 @@ export const WorkloadService: GenService<{
     output: typeof InspectResponseSchema;
   },
   /**
-   * Ends the workload's process and starts it again with its files, whatever its restart policy.
+   * Stops the workload's process and starts it again, regardless of the restart policy. The container's files
+   * are kept.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Restart
    */
@@ -1067,7 +1074,8 @@ export const WorkloadService: GenService<{
     output: typeof RestartResponseSchema;
   },
   /**
-   * Ends the workload's process until Resume or Restart, whatever its restart policy. It keeps its files, and has the status "stopped".
+   * Stops the workload's process until Resume or Restart, regardless of the restart policy. The workload
+   * keeps its files, and has the status "stopped".
    *
    * @generated from rpc hypercore.v1.WorkloadService.Suspend
    */
@@ -1077,7 +1085,7 @@ export const WorkloadService: GenService<{
     output: typeof SuspendResponseSchema;
   },
   /**
-   * Starts a stopped workload. Does nothing if it runs.
+   * Starts a stopped workload. Does nothing if the workload is running.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Resume
    */
@@ -1087,7 +1095,8 @@ export const WorkloadService: GenService<{
     output: typeof ResumeResponseSchema;
   },
   /**
-   * Postpones the end of a workload that has a time to live. It never brings the end forward, so it can be repeated safely.
+   * Postpones the expiry of a workload that has a time to live. Never moves the expiry earlier, so the call
+   * can be repeated safely.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Extend
    */
@@ -1105,7 +1114,8 @@ export const WorkloadService: GenService<{
     output: typeof LogChunkSchema;
   },
   /**
-   * The first request carries start; the last response carries the exit code.
+   * Runs a command in a workload interactively. The first request carries `start`, and the last response
+   * carries the exit code.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Exec
    */
@@ -1115,7 +1125,8 @@ export const WorkloadService: GenService<{
     output: typeof ExecResponseSchema;
   },
   /**
-   * Runs a command to its end, and returns its output. If the client leaves, the command is killed with its process group.
+   * Runs a command to completion, and returns the output. If the client disconnects, the command's process
+   * group is killed.
    *
    * @generated from rpc hypercore.v1.WorkloadService.ExecSync
    */
@@ -1125,7 +1136,8 @@ export const WorkloadService: GenService<{
     output: typeof ExecSyncResponseSchema;
   },
   /**
-   * The first request carries start; ends when the container exits or the client detaches.
+   * Attaches to the workload's main process. The first request carries `start`. The call ends when the
+   * container exits or the client detaches.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Attach
    */
@@ -1135,7 +1147,8 @@ export const WorkloadService: GenService<{
     output: typeof AttachResponseSchema;
   },
   /**
-   * Carries one TCP connection to a port of the workload. The first request carries start; the end of the requests closes that direction.
+   * Forwards one TCP connection to a port of the workload. The first request carries `start`. Ending the
+   * request stream half-closes the connection.
    *
    * @generated from rpc hypercore.v1.WorkloadService.ForwardPort
    */

@@ -2,8 +2,8 @@
 // @generated from file cluster/services/api/cluster.proto (package cluster.services.api, syntax proto3)
 /* eslint-disable */
 
-// Messages of the Go original, field for field. Added fields have numbers from 100, so that an original node ignores
-// them. All other messages are in hypercore.v1.
+// The messages of the upstream Go project, field for field. Fields that we added have numbers from 100, so
+// that upstream nodes ignore them. All other messages are in hypercore.v1.
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -51,7 +51,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   cores: number;
 
   /**
-   * MiB; 512 by default.
+   * Memory in MiB; 512 by default.
    *
    * @generated from field: uint32 memory = 2;
    */
@@ -75,7 +75,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   dryRun: boolean;
 
   /**
-   * "KEY=value" each.
+   * Environment variables, each as "KEY=value".
    *
    * @generated from field: repeated string env = 6;
    */
@@ -96,7 +96,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   runtime?: RuntimeSelection | undefined;
 
   /**
-   * Name of a policy in the agent's policy directory. It adds restrictions to the cluster's policy.
+   * Name of a policy in the agent's policy directory, which adds restrictions to the cluster's policy.
    *
    * @generated from field: string policy = 102;
    */
@@ -150,7 +150,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   labels: { [key: string]: string };
 
   /**
-   * Text of a policy, instead of `policy`.
+   * A policy as JSON text, as an alternative to naming one in `policy`.
    *
    * @generated from field: string policy_json = 110;
    */
@@ -172,14 +172,16 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   constraints: string[];
 
   /**
-   * Tag, or "node". Prefers nodes whose value of it has the fewest workloads of the same image.
+   * A tag key, or "node". Placement prefers the nodes whose value for that tag has the fewest workloads of
+   * the same image.
    *
    * @generated from field: string spread = 113;
    */
   spread: string;
 
   /**
-   * For a dry run about an existing workload: its id, so that policies do not count it twice.
+   * In a dry run for an existing workload: the workload's id, so that policies do not count the workload
+   * twice.
    *
    * @generated from field: string workload_id = 114;
    */
@@ -215,7 +217,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   dnsSearch: string[];
 
   /**
-   * Timeout for the head of a response, milliseconds; one minute by default.
+   * How long the proxy waits for the headers of a response, in milliseconds; one minute by default.
    *
    * @generated from field: uint32 response_timeout_ms = 118;
    */
@@ -230,7 +232,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   idleTimeoutMs: number;
 
   /**
-   * Time without requests and connections after which it sleeps, milliseconds: its process ends until the next request. Zero means never.
+   * Idle time (no requests or connections) after which the workload sleeps, in milliseconds. A sleeping
+   * workload's process is stopped until the next request. Zero means never.
    *
    * @generated from field: uint32 sleep_after_ms = 126;
    */
@@ -244,7 +247,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   domains: string[];
 
   /**
-   * Connections that it may have open to others at a time. Zero means a share of its node's connection table.
+   * Maximum number of outgoing connections that the workload may have open at once. Zero means a default
+   * share of the node's connection tracking table.
    *
    * @generated from field: uint32 connections_limit = 122;
    */
@@ -258,21 +262,23 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   openFilesLimit: number;
 
   /**
-   * Bytes per second that it may read from disk, and write to it. Zero means no limit.
+   * Limit on the workload's disk reads, and on disk writes, in bytes per second. Zero means no limit.
    *
    * @generated from field: uint64 disk_bytes_per_second = 124;
    */
   diskBytesPerSecond: bigint;
 
   /**
-   * Size of the files that it writes and of its volumes: it is stopped for good beyond it. Zero means what the node has free.
+   * Disk quota for the files that the workload writes, including volumes. A workload that exceeds the quota
+   * is stopped permanently. Zero means that only the node's free space limits it.
    *
    * @generated from field: uint64 disk_bytes = 125;
    */
   diskBytes: bigint;
 
   /**
-   * "host" makes root in the workload the host's. By default it has a user namespace where the node supports it.
+   * "host" disables the user namespace, so that root in the workload is root on the host. By default the
+   * workload has a user namespace if the node supports that.
    *
    * @generated from field: string userns = 121;
    */
@@ -301,7 +307,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   mounts: Mount[];
 
   /**
-   * Replaces the image's entrypoint and command. A single empty text removes them.
+   * Replaces the image's entrypoint and command. A single empty string removes both.
    *
    * @generated from field: repeated string entrypoint = 160;
    */
@@ -315,7 +321,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   user: string;
 
   /**
-   * Further groups of all its processes, by name in the image or by number.
+   * Supplementary groups of the workload's processes, by name in the image or by number.
    *
    * @generated from field: repeated string group_add = 310;
    */
@@ -336,7 +342,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   init: boolean;
 
   /**
-   * Signal that asks the workload to end, such as "SIGQUIT"; the image's by default.
+   * Signal that asks the workload to exit, such as "SIGQUIT"; the image's stop signal by default.
    *
    * @generated from field: string stop_signal = 164;
    */
@@ -434,7 +440,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   devices: string[];
 
   /**
-   * Size of one part of the log, of which log_max_files and the newest one are kept. Zero means the node's limits.
+   * Size at which the log file is rotated. The current file and `log_max_files` older ones are kept. Zero
+   * means the node's default.
    *
    * @generated from field: uint32 log_max_bytes = 178;
    */
@@ -446,7 +453,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   logMaxFiles: number;
 
   /**
-   * Private networks: their members reach each other by name, at all ports and on all nodes.
+   * Private networks to join. Members of a network reach each other by name, on all ports and across nodes.
    *
    * @generated from field: repeated string networks = 180;
    */
@@ -460,7 +467,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   internal: boolean;
 
   /**
-   * Ports that every node opens to the outside for TCP or UDP of any protocol, in contrast to `ports`.
+   * Raw TCP or UDP ports that every node opens to the outside. In contrast, `ports` go through the HTTP
+   * proxy.
    *
    * @generated from field: repeated cluster.services.api.PublishedPort publish = 181;
    */
@@ -481,22 +489,23 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   job?: Job | undefined;
 
   /**
-   * Periodic backups of its volumes on other nodes; none by default.
+   * Periodic backups of the workload's volumes to other nodes; none by default.
    *
    * @generated from field: cluster.services.api.BackupPolicy backup = 195;
    */
   backup?: BackupPolicy | undefined;
 
   /**
-   * Number of nodes that have each confirmed write to its named volumes, up to 3. With zero, existing volumes stay as they are, and
-   * new ones get the cluster's default.
+   * Number of nodes that store every acknowledged write to the workload's named volumes, up to 3. Zero leaves
+   * existing volumes as they are, and gives new volumes the cluster's default.
    *
    * @generated from field: uint32 volume_copies = 260;
    */
   volumeCopies: number;
 
   /**
-   * Number of copies below which no write to those volumes is confirmed. With zero, existing volumes stay as they are, and new ones get 1.
+   * Minimum number of copies that must store a write to a named volume before the write is acknowledged. Zero
+   * leaves existing volumes as they are, and means 1 for new volumes.
    *
    * @generated from field: uint32 volume_min_copies = 261;
    */
@@ -524,7 +533,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   secretEnv: { [key: string]: string };
 
   /**
-   * Host ports, among `ports`, that belong to this service alone: they lead to it for every host name.
+   * Host ports, among `ports`, that are exclusive to this service: the proxy routes all requests on them to
+   * this service, whatever the host name.
    *
    * @generated from field: repeated uint32 own_ports = 203;
    */
@@ -538,15 +548,17 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   aliases: string[];
 
   /**
-   * Selects Docker's defaults for the limits that are zero: the workload may use all idle CPUs, half of its node's memory, a quarter of its
-   * processes, and as many open files as the agent. Without a virtual machine, its limits of CPU and memory are then not reserved.
+   * Applies Docker's defaults to the limits that are zero: the workload may use all idle CPUs, half of the
+   * node's memory, a quarter of the node's process limit, and as many open files as the agent. Unless the
+   * workload is a virtual machine, these CPU and memory limits are not reserved on the node.
    *
    * @generated from field: bool exceeds_defaults = 205;
    */
   exceedsDefaults: boolean;
 
   /**
-   * Gives each replica of a service with pinned directories a node of its own. By default all replicas share the directories of one node.
+   * For a service with pinned directories: places each replica on a different node. By default all replicas
+   * share the directories of one node.
    *
    * @generated from field: bool one_per_node = 206;
    */
@@ -560,38 +572,40 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   homeTie?: HomeTie | undefined;
 
   /**
-   * Gives it all capabilities and devices of its node, without confinement. For administrators, on nodes that allow it.
+   * Gives the workload all capabilities and all devices of the node, without confinement. Only for
+   * administrators, on nodes that allow it.
    *
    * @generated from field: bool privileged = 220;
    */
   privileged: boolean;
 
   /**
-   * "host" for the node's network, "none" for only a loopback interface, or "container:ID" for another workload's network, which also
-   * selects that workload's node. Templates of services have "service:NAME" instead. By default the workload has a network of its own. With
-   * "internet-only" it has one too, from which it reaches no private address, node or other workload.
+   * "host" for the node's network, "none" for only a loopback interface, or "container:ID" for another
+   * workload's network, which also selects that workload's node. Service templates use "service:NAME"
+   * instead. By default the workload has a separate network namespace. "internet-only" is like the default,
+   * but blocks private addresses, nodes and other workloads.
    *
    * @generated from field: string network_mode = 221;
    */
   networkMode: string;
 
   /**
-   * Further namespaces that it shares with its node: "pid", "ipc", "uts" or "cgroup".
+   * Additional namespaces that the workload shares with the node: "pid", "ipc", "uts" or "cgroup".
    *
    * @generated from field: repeated string host_namespaces = 222;
    */
   hostNamespaces: string[];
 
   /**
-   * Whether no paths in /proc and /sys are hidden, and none in /proc are read-only.
+   * Whether to disable the masked paths in /proc and /sys, and the read-only paths in /proc.
    *
    * @generated from field: bool unconfined_paths = 223;
    */
   unconfinedPaths: boolean;
 
   /**
-   * Makes a service reachable through the HTTP proxy only by routes. `ports` and `domains` must then be empty, so that an agent that
-   * does not know this field serves nothing.
+   * Explicit HTTP routes, which are then the only way to reach the service through the proxy. `ports` and
+   * `domains` must be empty, so that an older agent that ignores this field exposes nothing.
    *
    * @generated from field: cluster.services.api.HttpRouting routing = 280;
    */
@@ -605,15 +619,16 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   imagePortBelow: number;
 
   /**
-   * Time to live from its first start, seconds. Then it is removed with its anonymous volumes, unless WorkloadService.Extend was called.
-   * Zero means no limit. Not for the services of applications.
+   * Time to live from the first start, in seconds. The workload and its anonymous volumes are then removed,
+   * unless WorkloadService.Extend was called. Zero means no limit. Not for the services of applications.
    *
    * @generated from field: uint32 ttl_seconds = 290;
    */
   ttlSeconds: number;
 
   /**
-   * Set by nodes: when its time to live ends, milliseconds since the epoch. Zero before its first start.
+   * Set by nodes: when the workload's time to live expires, in milliseconds since the epoch. Zero before the
+   * first start.
    *
    * @generated from field: int64 expires_at_ms = 291;
    */
@@ -628,7 +643,8 @@ export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 1);
 
 /**
- * See agent/scheduling/apps/home/staying_services.ts.
+ * Says why a service cannot leave the home node of its application. See
+ * agent/scheduling/apps/home/staying_services.ts.
  *
  * @generated from message cluster.services.api.HomeTie
  */
@@ -641,7 +657,7 @@ export type HomeTie = Message<"cluster.services.api.HomeTie"> & {
   node: string;
 
   /**
-   * For messages, such as "it uses host-gateway".
+   * Why the service cannot leave, as a clause for messages, such as "it uses host-gateway".
    *
    * @generated from field: string reason = 2;
    */
@@ -656,13 +672,13 @@ export const HomeTieSchema: GenMessage<HomeTie> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 2);
 
 /**
- * The ways to a service on the host ports 80 and 443.
+ * The HTTP routes to a service on the host ports 80 and 443.
  *
  * @generated from message cluster.services.api.HttpRouting
  */
 export type HttpRouting = Message<"cluster.services.api.HttpRouting"> & {
   /**
-   * Port of the container.
+   * Container port to which requests are forwarded.
    *
    * @generated from field: uint32 port = 1;
    */
@@ -684,20 +700,22 @@ export const HttpRoutingSchema: GenMessage<HttpRouting> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 3);
 
 /**
- * What the proxy does with the requests for a path of a domain. It checks addresses, then passwords, and then redirects.
+ * What the proxy does with the requests for a path of a domain. The proxy checks the client's address, then
+ * the password, and then applies redirects.
  *
  * @generated from message cluster.services.api.HttpRoute
  */
 export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   /**
-   * Empty for the service's names below the base URL, which it has only by such a route.
+   * Domain to match. Empty matches the service's generated names below the base URL, which are served only if
+   * such a route exists.
    *
    * @generated from field: string domain = 1;
    */
   domain: string;
 
   /**
-   * "/" by default.
+   * Path to match; "/" by default.
    *
    * @generated from field: string path = 2;
    */
@@ -725,7 +743,7 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   users: string[];
 
   /**
-   * The first one that applies answers the request.
+   * Redirect rules. The first matching rule answers the request.
    *
    * @generated from field: repeated cluster.services.api.HttpRedirect redirects = 6;
    */
@@ -739,14 +757,15 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   isRefused: boolean;
 
   /**
-   * The first of these that the path begins with is removed from it, and sent as X-Forwarded-Prefix.
+   * The first of these prefixes that matches is removed from the request's path, and sent as
+   * X-Forwarded-Prefix.
    *
    * @generated from field: repeated string strip_prefixes = 8;
    */
   stripPrefixes: string[];
 
   /**
-   * Keeps the Authorization field from the service.
+   * Removes the Authorization header before the request is forwarded to the service.
    *
    * @generated from field: bool removes_authorization = 9;
    */
@@ -765,7 +784,7 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   requestHeaders: HttpHeader[];
 
   /**
-   * For the service's responses, and for redirects.
+   * Headers to set on the service's responses, and on redirects.
    *
    * @generated from field: repeated cluster.services.api.HttpHeader response_headers = 12;
    */
@@ -779,7 +798,8 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   cors?: HttpCors | undefined;
 
   /**
-   * Replaces the default cookie of a sticky service. The first one in its routes counts for all.
+   * Replaces the default cookie of a sticky service. The first cookie found in the service's routes applies
+   * to all routes.
    *
    * @generated from field: cluster.services.api.HttpCookie sticky_cookie = 14;
    */
@@ -794,7 +814,7 @@ export const HttpRouteSchema: GenMessage<HttpRoute> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 4);
 
 /**
- * As in HttpRoute.
+ * A set of paths. The fields mean the same as in HttpRoute.
  *
  * @generated from message cluster.services.api.HttpPaths
  */
@@ -818,7 +838,8 @@ export const HttpPathsSchema: GenMessage<HttpPaths> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 5);
 
 /**
- * Replaces the header fields with a name. Host, and those for framing, connections and the client's address are refused.
+ * Replaces all HTTP headers that have the given name. Host, and the headers for framing, connection handling
+ * and the client's address cannot be set.
  *
  * @generated from message cluster.services.api.HttpHeader
  */
@@ -829,14 +850,14 @@ export type HttpHeader = Message<"cluster.services.api.HttpHeader"> & {
   name: string;
 
   /**
-   * Printable ASCII. If empty, the fields are only removed.
+   * New value in printable ASCII. If empty, the header is only removed.
    *
    * @generated from field: string value = 2;
    */
   value: string;
 
   /**
-   * Applies only to responses by HTTPS.
+   * Applies only to responses that are sent over HTTPS.
    *
    * @generated from field: bool needs_https = 3;
    */
@@ -851,13 +872,13 @@ export const HttpHeaderSchema: GenMessage<HttpHeader> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 6);
 
 /**
- * Cross-origin resource sharing. Methods and headers are lists with commas.
+ * Cross-origin resource sharing. Methods and headers are comma-separated lists.
  *
  * @generated from message cluster.services.api.HttpCors
  */
 export type HttpCors = Message<"cluster.services.api.HttpCors"> & {
   /**
-   * Such as "https://example.org", or "*" for all.
+   * Allowed origins, such as "https://example.org", or "*" for all.
    *
    * @generated from field: repeated string origins = 1;
    */
@@ -948,7 +969,8 @@ export type HttpRedirect = Message<"cluster.services.api.HttpRedirect"> & {
   pattern: string;
 
   /**
-   * URL or path. With a pattern it replaces the match, and can name its groups as $1 or ${name}.
+   * Target URL or path. If `pattern` is set, this replaces the matched text, and can refer to capture groups
+   * as $1 or ${name}.
    *
    * @generated from field: string location = 2;
    */
@@ -970,7 +992,7 @@ export const HttpRedirectSchema: GenMessage<HttpRedirect> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 9);
 
 /**
- * The place of a workload in its application.
+ * Identifies a workload as a replica of an application's service.
  *
  * @generated from message cluster.services.api.Replica
  */
@@ -993,7 +1015,8 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   slot: number;
 
   /**
-   * The same for all workloads of a slot, such as "shop.db/1". Anonymous volumes are named after it.
+   * Stable id of the slot, such as "shop.db/1", which a replica passes on to its replacements. Anonymous
+   * volumes are named after this id.
    *
    * @generated from field: string slot_id = 4;
    */
@@ -1007,28 +1030,30 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   sticky: boolean;
 
   /**
-   * Key of the revision that started it, "NUMBER-RANDOM".
+   * Key of the revision that started the replica, "NUMBER-RANDOM".
    *
    * @generated from field: string revision = 6;
    */
   revision: string;
 
   /**
-   * Other services of that revision that use its volumes or write to its pinned directories. Its node admits no others to them.
+   * Other services of the same revision that use this replica's volumes or write to the same pinned
+   * directories. The node lets no other service use that data.
    *
    * @generated from field: repeated string sharers = 7;
    */
   sharers: string[];
 
   /**
-   * It receives requests also while its health check does not pass. Its node clears this when a check passes.
+   * Whether the replica receives requests even while the health check fails. The node clears this flag once a
+   * check passes.
    *
    * @generated from field: bool health_is_optional = 10;
    */
   healthIsOptional: boolean;
 
   /**
-   * Whether its service has one replica on each node. It then never leaves its own.
+   * Whether the service runs one replica on each node. Such a replica never moves to another node.
    *
    * @generated from field: bool is_global = 20;
    */
@@ -1042,7 +1067,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   hasDefaultHostname: boolean;
 
   /**
-   * Hexadecimal digits that tell its application from earlier ones of the same name.
+   * Hexadecimal id that distinguishes the application from earlier applications of the same name.
    *
    * @generated from field: string application_id = 40;
    */
@@ -1057,7 +1082,7 @@ export const ReplicaSchema: GenMessage<Replica> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 10);
 
 /**
- * A read-only file or directory whose content is in a record.
+ * A read-only file or directory in a container, whose content is stored in a cluster record.
  *
  * @generated from message cluster.services.api.ContentFile
  */
@@ -1101,7 +1126,7 @@ export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
   isDirectory: boolean;
 
   /**
-   * It stands for a path of a project that is missing, or has only a .gitkeep.
+   * Whether this is a placeholder for a project path that is missing, or contains only a .gitkeep.
    *
    * @generated from field: bool is_empty = 7;
    */
@@ -1116,7 +1141,7 @@ export const ContentFileSchema: GenMessage<ContentFile> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 11);
 
 /**
- * A port of the nodes that leads to a port of a workload.
+ * Forwards a port of the nodes to a port of a workload.
  *
  * @generated from message cluster.services.api.PublishedPort
  */
@@ -1146,7 +1171,7 @@ export type PublishedPort = Message<"cluster.services.api.PublishedPort"> & {
   count: number;
 
   /**
-   * IP address on which the nodes that have it open the port. Empty means all addresses.
+   * IP address to listen on; only the nodes that have this address open the port. Empty means all addresses.
    *
    * @generated from field: string host_address = 5;
    */
@@ -1174,21 +1199,22 @@ export const PublishedPortSchema: GenMessage<PublishedPort> = /*@__PURE__*/
  */
 export type Job = Message<"cluster.services.api.Job"> & {
   /**
-   * The first attach receives the output itself, with standard error apart, also after the end. Needs restart "no".
+   * Whether the first client that attaches receives the job's output directly, with standard error separate,
+   * even if the job has already exited. Requires restart "no".
    *
    * @generated from field: bool attached = 1;
    */
   attached: boolean;
 
   /**
-   * The workload is removed some time after its end.
+   * Whether the workload is removed automatically some time after it exits.
    *
    * @generated from field: bool temporary = 2;
    */
   temporary: boolean;
 
   /**
-   * Id of the schedule that started it, and the due time in milliseconds since the epoch.
+   * Id of the schedule that started the job, and the due time in milliseconds since the epoch.
    *
    * @generated from field: string schedule_id = 3;
    */
@@ -1200,7 +1226,7 @@ export type Job = Message<"cluster.services.api.Job"> & {
   dueMs: bigint;
 
   /**
-   * Set by AppService.Run: the application with whose replicas it may share volumes.
+   * Set by AppService.Run: the application with whose replicas the job may share volumes.
    *
    * @generated from field: string application = 5;
    */
@@ -1383,15 +1409,17 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   readOnly: boolean;
 
   /**
-   * Maximum size of a tmpfs; with zero, only the workload's memory limits it. For a volume: its least size, if it is mirrored.
+   * For a tmpfs: the maximum size; with zero, only the workload's memory limit applies. For a mirrored
+   * volume: the minimum size.
    *
    * @generated from field: uint64 size_bytes = 5;
    */
   sizeBytes: bigint;
 
   /**
-   * Whether a directory is data of its node, which keeps the workload there. By default a writable one is. False suits a directory
-   * that several copies may write at once on any node, such as a network file system.
+   * Whether a bind-mounted directory holds node-local data, which pins the workload to that node. True by
+   * default for writable directories. False suits a directory that several instances may write at once on any
+   * node, such as a network file system.
    *
    * @generated from field: optional bool pinned = 6;
    */
@@ -1405,7 +1433,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   subpath: string;
 
   /**
-   * An empty volume is not seeded with the image's files.
+   * Whether to skip seeding an empty volume with the image's files.
    *
    * @generated from field: bool no_copy = 8;
    */
@@ -1419,7 +1447,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   createSource: boolean;
 
   /**
-   * Of a bind mount: "rslave" or "rshared"; empty for none.
+   * Mount propagation of a bind mount: "rslave" or "rshared"; empty for none.
    *
    * @generated from field: string propagation = 10;
    */
@@ -1433,22 +1461,25 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   tmpfsOptions: string[];
 
   /**
-   * A volume, and those that are used with it, become disk images even without mirrors, so that they have snapshots.
+   * Whether to store the volume, and the volumes used together with it, as disk images even without mirrors,
+   * so that they support snapshots.
    *
    * @generated from field: bool snapshots = 12;
    */
   snapshots: boolean;
 
   /**
-   * Of a bind mount: name of the only node that has the source. A pinned one keeps the workload there. With a read-only one that is not
-   * pinned, the workload gets the ContentFile with the same target on other nodes.
+   * For a bind mount: name of the only node that has the source. A pinned mount keeps the workload on that
+   * node. For a read-only mount that is not pinned, other nodes mount the ContentFile with the same target
+   * instead.
    *
    * @generated from field: string home = 13;
    */
   home: string;
 
   /**
-   * The workload waits for a missing subpath, instead of getting an empty directory. Set for the paths in a managed directory.
+   * Whether the workload waits for a missing subpath to appear, instead of getting an empty directory. Set
+   * for the paths in a managed directory.
    *
    * @generated from field: bool awaits_subpath = 14;
    */
@@ -1526,21 +1557,22 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
   warnings: string[];
 
   /**
-   * True if it receives requests only after a successful health check, which is still to come.
+   * True if the workload receives requests only once a health check has passed, which has not happened yet.
    *
    * @generated from field: bool has_health_check = 103;
    */
   hasHealthCheck: boolean;
 
   /**
-   * In a move: true if the node has taken over the workload and its volumes, so that the former node cannot start it again.
+   * In a move: true if the new node has taken over the workload and its volumes, so that the former node can
+   * no longer restart the workload.
    *
    * @generated from field: bool took_over = 120;
    */
   tookOver: boolean;
 
   /**
-   * With ttl_seconds: when it is removed, milliseconds since the epoch.
+   * If ttl_seconds was set: when the workload is removed, in milliseconds since the epoch.
    *
    * @generated from field: int64 expires_at_ms = 290;
    */
@@ -1555,7 +1587,8 @@ export const VmSpawnResponseSchema: GenMessage<VmSpawnResponse> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 19);
 
 /**
- * Facts about a node that could run a workload.
+ * A node's response to a dry run: the figures by which placement chooses among the nodes that could run a
+ * workload.
  *
  * @generated from message cluster.services.api.Offer
  */
@@ -1588,7 +1621,7 @@ export type Offer = Message<"cluster.services.api.Offer"> & {
   imagePresent: boolean;
 
   /**
-   * Number of its workloads with the same image.
+   * Number of workloads on the node that have the same image.
    *
    * @generated from field: uint32 same_image = 6;
    */
@@ -1650,7 +1683,7 @@ export type VmLogsRequest = Message<"cluster.services.api.VmLogsRequest"> & {
   id: string;
 
   /**
-   * Number of last lines; zero for the whole log.
+   * Number of lines to return from the end of the log; zero for the whole log.
    *
    * @generated from field: uint32 tail = 100;
    */
@@ -1757,7 +1790,7 @@ export type VolumeOutcome = Message<"cluster.services.api.VolumeOutcome"> & {
   name: string;
 
   /**
-   * Name of its node.
+   * Name of the volume's node.
    *
    * @generated from field: string node = 2;
    */
@@ -1769,14 +1802,15 @@ export type VolumeOutcome = Message<"cluster.services.api.VolumeOutcome"> & {
   deleted: boolean;
 
   /**
-   * Why it was kept although the deletion of volumes was requested.
+   * Why the volume was kept although the deletion of volumes was requested.
    *
    * @generated from field: string reason = 4;
    */
   reason: string;
 
   /**
-   * The managed directory at which the volume is mounted, if any. The volume cannot be deleted while that directory has files.
+   * Path of the managed directory at which the volume is mounted, if any. The volume cannot be deleted while
+   * that directory has files.
    *
    * @generated from field: string covered_folder = 5;
    */
@@ -1819,7 +1853,7 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   status: string;
 
   /**
-   * Number of this start of the workload in the cluster, from 1.
+   * Counts the starts of this workload across the cluster, from 1.
    *
    * @generated from field: uint64 generation = 101;
    */
@@ -1855,22 +1889,23 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   exitCode?: number | undefined;
 
   /**
-   * Reason why it is not running, or why it was restarted if the exit code does not tell; otherwise empty.
+   * Why the workload is not running, or why it was restarted if the exit code does not explain that;
+   * otherwise empty.
    *
    * @generated from field: string reason = 107;
    */
   reason: string;
 
   /**
-   * Time of the last change, except of the proof.
+   * Time of the last change of this state. Updates of the proof do not count.
    *
    * @generated from field: int64 changed_at_ms = 108;
    */
   changedAtMs: bigint;
 
   /**
-   * True if secrets or long fields are missing from source_request. Another node needs the complete request to start
-   * the workload.
+   * True if secrets or long fields were left out of source_request. Another node needs the complete request
+   * to start the workload.
    *
    * @generated from field: bool request_is_cut = 109;
    */
@@ -1899,50 +1934,54 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   notice: string;
 
   /**
-   * While it is "backing-off": time of the next start, milliseconds since the epoch.
+   * While the status is "backing-off": time of the next start, in milliseconds since the epoch.
    *
    * @generated from field: int64 restart_at_ms = 119;
    */
   restartAtMs: bigint;
 
   /**
-   * While it runs: "starting", "healthy" or "unhealthy" according to its health check; empty without one. An
-   * unhealthy workload receives requests only if no replica of its service is healthy.
+   * Health of a running workload: "starting", "healthy" or "unhealthy"; empty without a health check. An
+   * unhealthy workload receives requests only if no replica of the service is healthy.
    *
    * @generated from field: string health = 140;
    */
   health: string;
 
   /**
-   * Reason why it became unhealthy.
+   * Why the workload became unhealthy.
    *
    * @generated from field: string health_reason = 141;
    */
   healthReason: string;
 
   /**
-   * IPv4 address of its container in the whole cluster, also while it sleeps or is being stopped; empty while it has none.
+   * Cluster-wide IPv4 address of the container, also while the workload sleeps or is being stopped; empty if
+   * none is assigned.
    *
    * @generated from field: string address = 142;
    */
   address: string;
 
   /**
-   * Memory that its container may use if source_request sets no limit: a share of its node. Otherwise zero.
+   * Default memory limit, a share of the node's memory, that applies if source_request sets no limit.
+   * Otherwise zero.
    *
    * @generated from field: uint64 memory_share_bytes = 170;
    */
   memoryShareBytes: bigint;
 
   /**
-   * Whether it has host privileges, so that only administrators may enter it.
+   * Whether the workload has host privileges, in which case only administrators may access the inside of the
+   * container.
    *
    * @generated from field: bool has_host_privileges = 171;
    */
   hasHostPrivileges: boolean;
 
   /**
-   * With periodic backups: time of the newest complete backup of its volumes, milliseconds since the epoch; zero for none.
+   * With periodic backups: time of the newest complete backup of the workload's volumes, in milliseconds
+   * since the epoch; zero for none.
    *
    * @generated from field: int64 backup_at_ms = 155;
    */
@@ -1956,36 +1995,40 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   backupProblem: string;
 
   /**
-   * Whether its volumes are mirrored, so that another node can continue with them at once.
+   * Whether the workload's volumes are mirrored, so that the workload can fail over to another node at once.
    *
    * @generated from field: bool mirrored = 260;
    */
   mirrored: boolean;
 
   /**
-   * For a virtual machine that sleeps or has slept: whether it has kept its memory, or why not. A sentence for operators.
+   * For a virtual machine that sleeps or has slept: a sentence for operators that says whether the machine's
+   * memory was preserved, or why not.
    *
    * @generated from field: string last_sleep = 351;
    */
   lastSleep: string;
 
   /**
-   * Number of times that its process has ended by itself since the start of its node's agent. Unlike `restarts`, it leaves out
-   * restarts on request, so that other nodes notice a crash even if they only see the next run.
+   * How often the workload's process has exited by itself since the node's agent started. Unlike `restarts`,
+   * this leaves out requested restarts, so that other nodes notice a crash even if they only see the next
+   * run.
    *
    * @generated from field: uint32 crashes = 400;
    */
   crashes: number;
 
   /**
-   * Why its node cannot serve it, and asks the others to take it over; empty otherwise.
+   * Set if the workload is evicted: why the node cannot serve the workload, and asks other nodes to take it
+   * over. Otherwise empty.
    *
    * @generated from field: string given_up = 420;
    */
   givenUp: string;
 
   /**
-   * The node's rank by default.
+   * Rank of this instance, which decides among duplicate instances after a partition. The node's rank by
+   * default.
    *
    * @generated from field: cluster.services.api.Rank rank = 111;
    */
@@ -1999,8 +2042,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   schedule?: ScheduleState | undefined;
 
   /**
-   * Set while one of its mirrored volumes takes no writes, or a hung runtime has missed the end of its process.
-   * List then shows a running workload with the status "stalled".
+   * Set while writes to one of the workload's mirrored volumes are blocked, or a hung runtime has missed the
+   * exit of the process. List then shows a running workload with the status "stalled".
    *
    * @generated from field: cluster.services.api.Stall stall = 430;
    */
@@ -2026,7 +2069,7 @@ export type Stall = Message<"cluster.services.api.Stall"> & {
   reason: string;
 
   /**
-   * For how long no write had been confirmed when the stall was first published; zero if that is unknown.
+   * How long writes had been blocked when the stall was first published, in milliseconds; zero if unknown.
    *
    * @generated from field: uint32 waited_ms = 2;
    */
@@ -2041,7 +2084,7 @@ export const StallSchema: GenMessage<Stall> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 29);
 
 /**
- * Times are in milliseconds since the epoch.
+ * State of a cron schedule. Times are in milliseconds since the epoch.
  *
  * @generated from message cluster.services.api.ScheduleState
  */
@@ -2069,14 +2112,15 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
   lastRunMs: bigint;
 
   /**
-   * Status of its workload: "missed" if it was not started, and empty if it was removed.
+   * Status of the last run's workload: "missed" if the run was not started, and empty if the workload was
+   * removed.
    *
    * @generated from field: string last_status = 5;
    */
   lastStatus: string;
 
   /**
-   * Why it was not started.
+   * Why the last run was not started.
    *
    * @generated from field: string last_problem = 6;
    */
@@ -2098,7 +2142,7 @@ export const ScheduleStateSchema: GenMessage<ScheduleState> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 30);
 
 /**
- * Record of a permanently stopped workload, which prevents its return. It expires.
+ * Marks a workload as permanently stopped, so that no node starts it again. Tombstones expire.
  *
  * @generated from message cluster.services.api.Tombstone
  */
@@ -2253,14 +2297,14 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   rotations: string[];
 
   /**
-   * This node's observations of others. Only those in signed states are used.
+   * This node's observations of other nodes. Observations are used only if the state is signed.
    *
    * @generated from field: repeated cluster.services.api.PeerObservation observations = 110;
    */
   observations: PeerObservation[];
 
   /**
-   * Rank of instances that have none of their own.
+   * Default rank for the instances that do not specify a rank.
    *
    * @generated from field: cluster.services.api.Rank rank = 111;
    */
@@ -2275,7 +2319,7 @@ export const NodeStateResponseSchema: GenMessage<NodeStateResponse> = /*@__PURE_
   messageDesc(file_cluster_services_api_cluster, 33);
 
 /**
- * A node's score by the observations of another.
+ * The score that one node gives another node, based on its own observations.
  *
  * @generated from message cluster.services.api.PeerObservation
  */
@@ -2295,7 +2339,7 @@ export type PeerObservation = Message<"cluster.services.api.PeerObservation"> & 
   score: number;
 
   /**
-   * Weight of the observations; a new one counts 1.
+   * Total weight of the observations. A new observation has the weight 1.
    *
    * @generated from field: uint32 weight = 3;
    */
@@ -2568,7 +2612,7 @@ export type ProofVerification = Message<"cluster.services.api.ProofVerification"
   beaconRegistryHash: string;
 
   /**
-   * Reason if it is not VALID.
+   * Why verification_result is not VALID.
    *
    * @generated from field: string reason = 100;
    */
@@ -2631,29 +2675,30 @@ export const ClusterEventSchema: GenEnum<ClusterEvent> = /*@__PURE__*/
   enumDesc(file_cluster_services_api_cluster, 0);
 
 /**
- * Rank of an instance if the workload also runs on another node: see rule 3 in docs/development/rules.md.
+ * Decides which instance survives if a workload runs on several nodes. See rule 3 in
+ * docs/development/rules.md.
  *
  * @generated from enum cluster.services.api.Rank
  */
 export enum Rank {
   /**
-   * For an instance: it has the rank of its node. The Go original publishes no rank.
+   * The instance inherits the rank of its node. Upstream nodes publish no rank.
    *
    * @generated from enum value: RANK_UNSPECIFIED = 0;
    */
   UNSPECIFIED = 0,
 
   /**
-   * For a node: it reaches more than half of the members. For an instance: its node did so at the start, but has lost the
-   * majority since.
+   * For a node: it reaches more than half of the members. For an instance: it was started while the node had
+   * a majority, which the node has since lost.
    *
    * @generated from enum value: RANK_MAJORITY = 1;
    */
   MAJORITY = 1,
 
   /**
-   * For a node: it does not reach a majority, or has not reached one for long enough to know about other copies. For a
-   * copy: it was started by such a node.
+   * For a node: it does not reach a majority, or has not reached one for long enough to know about other
+   * instances. For an instance: it was started by such a node.
    *
    * @generated from enum value: RANK_MINORITY = 2;
    */

@@ -2,7 +2,8 @@
 // @generated from file containerd/cgroups/v1/metrics.proto (package io.containerd.cgroups.v1, syntax proto3)
 /* eslint-disable */
 
-// A task's figures on a machine with cgroups v1, as far as this project reads them.
+// Resource usage of a task on a machine with cgroups v1. Only the fields that this project reads are
+// declared.
 
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
@@ -91,7 +92,7 @@ export const CPUStatSchema: GenMessage<CPUStat> = /*@__PURE__*/
   messageDesc(file_containerd_cgroups_v1_metrics, 2);
 
 /**
- * Nanoseconds.
+ * CPU time in nanoseconds.
  *
  * @generated from message io.containerd.cgroups.v1.CPUUsage
  */
@@ -124,7 +125,7 @@ export const CPUUsageSchema: GenMessage<CPUUsage> = /*@__PURE__*/
  */
 export type MemoryStat = Message<"io.containerd.cgroups.v1.MemoryStat"> & {
   /**
-   * File pages that can be given back; they count as usage.
+   * Page cache that the kernel can reclaim. It is included in `usage`.
    *
    * @generated from field: uint64 total_inactive_file = 30;
    */

@@ -2,7 +2,8 @@
 // @generated from file containerd/cgroups/v2/metrics.proto (package io.containerd.cgroups.v2, syntax proto3)
 /* eslint-disable */
 
-// A task's figures on a machine with cgroups v2, as far as this project reads them.
+// Resource usage of a task on a machine with cgroups v2. Only the fields that this project reads are
+// declared.
 
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
@@ -120,7 +121,7 @@ export type MemoryStat = Message<"io.containerd.cgroups.v2.MemoryStat"> & {
   usageLimit: bigint;
 
   /**
-   * Since containerd 1.7, on kernels that tell.
+   * Peak memory usage. Requires containerd 1.7 and a kernel that reports it.
    *
    * @generated from field: uint64 max_usage = 36;
    */

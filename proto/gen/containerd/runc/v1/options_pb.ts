@@ -13,7 +13,7 @@ export const file_containerd_runc_v1_options: GenFile = /*@__PURE__*/
   fileDesc("CiBjb250YWluZXJkL3J1bmMvdjEvb3B0aW9ucy5wcm90bxISY29udGFpbmVyZC5ydW5jLnYxIqgBCgdPcHRpb25zEhUKDW5vX3Bpdm90X3Jvb3QYASABKAgSFgoObm9fbmV3X2tleXJpbmcYAiABKAgSEwoLc2hpbV9jZ3JvdXAYAyABKAkSDgoGaW9fdWlkGAQgASgNEg4KBmlvX2dpZBgFIAEoDRITCgtiaW5hcnlfbmFtZRgGIAEoCRIMCgRyb290GAcgASgJEhYKDnN5c3RlbWRfY2dyb3VwGAkgASgIYgZwcm90bzM");
 
 /**
- * What the shim io.containerd.runc.v2 is told about the runtime binary.
+ * Options for the shim io.containerd.runc.v2, such as which runtime binary to use.
  *
  * @generated from message containerd.runc.v1.Options
  */

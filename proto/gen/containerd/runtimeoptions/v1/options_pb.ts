@@ -19,7 +19,7 @@ export const file_containerd_runtimeoptions_v1_options: GenFile = /*@__PURE__*/
  */
 export type Options = Message<"runtimeoptions.v1.Options"> & {
   /**
-   * What the file's content means to the shim, e.g. "io.containerd.runsc.v1.options".
+   * Type of the configuration file's content, such as "io.containerd.runsc.v1.options".
    *
    * @generated from field: string type_url = 1;
    */
@@ -31,7 +31,7 @@ export type Options = Message<"runtimeoptions.v1.Options"> & {
   configPath: string;
 
   /**
-   * The configuration itself instead of a path; 1.7 and later.
+   * Inline configuration, as an alternative to config_path. Requires containerd 1.7.
    *
    * @generated from field: bytes config_body = 3;
    */

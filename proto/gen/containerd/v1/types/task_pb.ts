@@ -2,7 +2,8 @@
 // @generated from file containerd/v1/types/task.proto (package containerd.v1.types, syntax proto3)
 /* eslint-disable */
 
-// The package name is containerd's own: the task types were the first to be versioned.
+// This package name differs from the others because it must match containerd's, where the task types were the
+// first to be versioned.
 
 import type { GenEnum, GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
@@ -28,7 +29,7 @@ export type Process = Message<"containerd.v1.types.Process"> & {
   containerId: string;
 
   /**
-   * The container's id for its init process, else the exec's.
+   * The container's id for the init process, and the exec id for any other process.
    *
    * @generated from field: string id = 2;
    */

@@ -2,7 +2,8 @@
 // @generated from file containerd/services/containers/v1/containers.proto (package containerd.services.containers.v1, syntax proto3)
 /* eslint-disable */
 
-// Containers are records only: what a task is made from. They outlive the task.
+// A container in containerd is only the metadata from which a task is created. The container outlives the
+// task.
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -43,7 +44,7 @@ export type Container = Message<"containerd.services.containers.v1.Container"> &
   runtime?: Container_Runtime | undefined;
 
   /**
-   * The OCI runtime spec as JSON under its own type URL.
+   * The OCI runtime spec, encoded as JSON, with the spec's type URL.
    *
    * @generated from field: google.protobuf.Any spec = 5;
    */
@@ -55,7 +56,7 @@ export type Container = Message<"containerd.services.containers.v1.Container"> &
   snapshotter: string;
 
   /**
-   * Keeps that snapshot from being collected.
+   * Key of the root file system's snapshot, which this reference protects from garbage collection.
    *
    * @generated from field: string snapshot_key = 7;
    */
@@ -89,14 +90,14 @@ export const ContainerSchema: GenMessage<Container> = /*@__PURE__*/
  */
 export type Container_Runtime = Message<"containerd.services.containers.v1.Container.Runtime"> & {
   /**
-   * "io.containerd.runc.v2".
+   * Name of the runtime, such as "io.containerd.runc.v2".
    *
    * @generated from field: string name = 1;
    */
   name: string;
 
   /**
-   * What the shim understands, e.g. containerd.runc.v1.Options.
+   * Shim-specific options, such as containerd.runc.v1.Options.
    *
    * @generated from field: google.protobuf.Any options = 2;
    */
@@ -308,7 +309,7 @@ export const Containers: GenService<{
     output: typeof ListContainersResponseSchema;
   },
   /**
-   * One message a container: no limit to how many there are.
+   * Like List, but sends one message per container, so that the message size does not limit their number.
    *
    * @generated from rpc containerd.services.containers.v1.Containers.ListStream
    */

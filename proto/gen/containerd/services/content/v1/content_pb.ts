@@ -192,7 +192,7 @@ export type ReadContentRequest = Message<"containerd.services.content.v1.ReadCon
   offset: bigint;
 
   /**
-   * Zero means to the end.
+   * Number of bytes to read. Zero reads to the end.
    *
    * @generated from field: int64 size = 3;
    */
@@ -348,7 +348,7 @@ export type WriteContentRequest = Message<"containerd.services.content.v1.WriteC
   action: WriteAction;
 
   /**
-   * Names the ingest; only one writer at a time holds it.
+   * Identifies this write. Only one writer at a time can use a given ref.
    *
    * @generated from field: string ref = 2;
    */
@@ -519,7 +519,7 @@ export const Content: GenService<{
     output: typeof ReadContentResponseSchema;
   },
   /**
-   * Of an ingest that is under way.
+   * Returns the progress of an unfinished write (an "ingest").
    *
    * @generated from rpc containerd.services.content.v1.Content.Status
    */
@@ -537,7 +537,8 @@ export const Content: GenService<{
     output: typeof ListStatusesResponseSchema;
   },
   /**
-   * STAT, WRITE… and COMMIT on one stream; each is answered. 1.6 answers COMMIT twice.
+   * Writes a blob. The client sends STAT, any number of WRITE, and COMMIT on one stream, and gets a response
+   * to each. containerd 1.6 responds to COMMIT twice.
    *
    * @generated from rpc containerd.services.content.v1.Content.Write
    */
@@ -547,7 +548,7 @@ export const Content: GenService<{
     output: typeof WriteContentResponseSchema;
   },
   /**
-   * Drops an ingest.
+   * Discards an unfinished write (an "ingest").
    *
    * @generated from rpc containerd.services.content.v1.Content.Abort
    */

@@ -41,7 +41,7 @@ export const PublishRequestSchema: GenMessage<PublishRequest> = /*@__PURE__*/
  */
 export type SubscribeRequest = Message<"containerd.services.events.v1.SubscribeRequest"> & {
   /**
-   * Any of them must match.
+   * An event is sent if at least one of these filters matches.
    *
    * @generated from field: repeated string filters = 1;
    */
@@ -100,7 +100,7 @@ export const Events: GenService<{
     output: typeof EmptySchema;
   },
   /**
-   * Events from now on, of every namespace unless a filter says otherwise. There is no replay.
+   * Streams future events, from all namespaces unless a filter restricts them. Past events are not replayed.
    *
    * @generated from rpc containerd.services.events.v1.Events.Subscribe
    */

@@ -73,7 +73,7 @@ export type Plugin = Message<"containerd.services.introspection.v1.Plugin"> & {
   capabilities: string[];
 
   /**
-   * Why the plugin did not load; absent when it did.
+   * Why the plugin failed to load; absent if it loaded.
    *
    * @generated from field: containerd.services.introspection.v1.InitError init_err = 7;
    */
@@ -88,7 +88,7 @@ export const PluginSchema: GenMessage<Plugin> = /*@__PURE__*/
   messageDesc(file_containerd_services_introspection_v1_introspection, 2);
 
 /**
- * On the wire a google.rpc.Status.
+ * Has the same wire format as google.rpc.Status.
  *
  * @generated from message containerd.services.introspection.v1.InitError
  */

@@ -2,7 +2,7 @@
 // @generated from file containerd/services/leases/v1/leases.proto (package containerd.services.leases.v1, syntax proto3)
 /* eslint-disable */
 
-// Leases keep what is being made from garbage collection.
+// Leases protect content and snapshots from garbage collection while they are being created.
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -31,7 +31,7 @@ export type Lease = Message<"containerd.services.leases.v1.Lease"> & {
   createdAt?: Timestamp | undefined;
 
   /**
-   * "containerd.io/gc.expire" (RFC 3339) ends it by itself.
+   * The label "containerd.io/gc.expire" (an RFC 3339 time) makes the lease expire.
    *
    * @generated from field: map<string, string> labels = 3;
    */
@@ -94,7 +94,7 @@ export type DeleteRequest = Message<"containerd.services.leases.v1.DeleteRequest
   id: string;
 
   /**
-   * Answer only after garbage collection.
+   * Whether to respond only after garbage collection has run.
    *
    * @generated from field: bool sync = 2;
    */

@@ -2,7 +2,8 @@
 // @generated from file containerd/services/tasks/v1/tasks.proto (package containerd.services.tasks.v1, syntax proto3)
 /* eslint-disable */
 
-// Tasks are what runs: one per container, with its init process and any execs.
+// A task is the running part of a container: the init process and any exec processes. A container has at most
+// one task.
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -35,7 +36,8 @@ export type CreateTaskRequest = Message<"containerd.services.tasks.v1.CreateTask
   rootfs: Mount[];
 
   /**
-   * Empty: none. An absolute path: a FIFO made by the caller. "file://", "binary://": the shim's business.
+   * Where a standard stream is connected: empty for nowhere, the absolute path of a FIFO that the caller has
+   * created, or a "file://" or "binary://" URI that the shim handles.
    *
    * @generated from field: string stdin = 4;
    */
@@ -338,7 +340,7 @@ export type ExecProcessRequest = Message<"containerd.services.tasks.v1.ExecProce
   terminal: boolean;
 
   /**
-   * The OCI process as JSON under its own type URL.
+   * The OCI process spec, encoded as JSON, with the spec's type URL.
    *
    * @generated from field: google.protobuf.Any spec = 6;
    */
@@ -494,7 +496,7 @@ export type UpdateTaskRequest = Message<"containerd.services.tasks.v1.UpdateTask
   containerId: string;
 
   /**
-   * The OCI linux resources as JSON under their own type URL.
+   * The OCI Linux resources, encoded as JSON, with their type URL.
    *
    * @generated from field: google.protobuf.Any resources = 2;
    */
@@ -614,7 +616,7 @@ export const Tasks: GenService<{
     output: typeof StartResponseSchema;
   },
   /**
-   * Only of a task that is stopped (or was never started).
+   * Deletes a task, which must be stopped or never have been started.
    *
    * @generated from rpc containerd.services.tasks.v1.Tasks.Delete
    */
@@ -720,7 +722,7 @@ export const Tasks: GenService<{
     output: typeof MetricsResponseSchema;
   },
   /**
-   * Answers when the process has ended.
+   * Responds when the process has exited.
    *
    * @generated from rpc containerd.services.tasks.v1.Tasks.Wait
    */
