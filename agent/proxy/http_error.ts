@@ -30,30 +30,40 @@ export const REASON_PHRASES = {
 export type OwnStatus = keyof typeof REASON_PHRASES;
 
 /**
- * Reason why a node refused a request that another node forwarded; sent in the `Hypercore-Hop` header of the response.
+ * Reason why a node refused a request that another node forwarded. It is sent in the `Hypercore-Hop` header
+ * of the response.
  *
  * - `closed`: the workload refuses connections to its port.
- * - `dropped`: the workload got a safe request, and closed the connection without a response.
+ * - `dropped`: the workload received a safe request, and closed the connection without a response.
  * - `asleep`: the workload cannot be woken.
- * - `busy`: the workload is waking, starting or stopping, and the request must wait on its client's node.
- * - `protected`: the request was admitted under other protections than the node knows.
+ * - `busy`: the workload is waking, starting or stopping, and the request must wait on the node that the
+ *   client connected to.
+ * - `protected`: the forwarding node applied a different password or allow list than this node has for the
+ *   route.
  */
 export type HopRefusal = "not-here" | "unreachable" | "closed" | "dropped" | "asleep" | "busy" | "protected";
 
-/** Why a failed request may succeed later, and what it waits for. */
+/** Describes why a failed request may succeed on a retry, and which workload the request waits for. */
 export interface Retry {
   hostPort: number;
   /** Id of the workload or service. */
   workload: string;
   /**
-   * - `switching`: the routes say so, or the node in them is unreachable, disagrees, or is starting the workload.
+   * Why the attempt failed:
+   *
+   * - `switching`: the workload is temporarily unavailable. Either the routes say so, or the target node is
+   *   unreachable, has different routes, or is still starting the workload.
    * - `rerouted`: the routes have changed during the attempt.
-   * - `refused`: the failure may last, unless the container has just ended and the routes do not say so yet.
+   * - `refused`: the workload refused the request. This may be permanent, unless the container has just
+   *   exited and the routes are not updated yet.
    */
   reason: "switching" | "rerouted" | "refused";
-  /** Whether the workload got the request, and closed the connection without a response. */
+  /** Whether the workload received the request, and closed the connection without a response. */
   wasDropped?: boolean;
-  /** Whether the workload is known to speak HTTP/2, so that a connection waits for it instead of its streams. */
+  /**
+   * Whether the workload is known to speak HTTP/2. If so, the whole client connection waits for the workload,
+   * rather than each stream.
+   */
   isHttp2?: boolean;
 }
 
@@ -76,7 +86,10 @@ export class HttpError extends Error {
   readonly hop?: HopRefusal;
   readonly retryAfterSeconds: number;
   readonly location?: string;
-  /** Set if the request may wait for another attempt: it has had no effect, and no part of its body is lost. */
+  /**
+   * Set if the request may wait for a retry. This requires that the request has had no effect, and that no
+   * part of the body was lost.
+   */
   retry?: Retry;
   /** Fields that the request's rule adds to the response. */
   headers: readonly Header[] = [];
@@ -97,8 +110,8 @@ export class HttpError extends Error {
 }
 
 /**
- * Thrown if the workload has certainly not got a request, or if another node reports a {@linkcode HopRefusal}. Another upstream
- * may then be tried, regardless of the method.
+ * Thrown if the workload has certainly not received a request, or if another node reports a {@linkcode
+ * HopRefusal}. Another upstream may then be tried, regardless of the HTTP method.
  */
 export class Undelivered extends HttpError {
   constructor(status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {

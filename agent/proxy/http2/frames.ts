@@ -59,8 +59,8 @@ export class Http2Error extends Deno.errors.InvalidData {
 }
 
 /**
- * Returns the frame at `start`; undefined if it is incomplete. Its payload is a view of the buffer. Throws {@linkcode Http2Error}
- * for a payload above {@linkcode MAX_PAYLOAD_BYTES}.
+ * Parses the HTTP/2 frame at `start`. Returns undefined if the frame is incomplete. The payload is a view of
+ * the buffer. Throws {@linkcode Http2Error} for a payload above {@linkcode MAX_PAYLOAD_BYTES}.
  */
 export function readFrame(buffer: Uint8Array, start: number, end: number): Frame | undefined {
   if (end - start < HEADER_BYTES) return undefined;
@@ -96,7 +96,7 @@ export function isWellFormed({ type, flags, stream, payload }: Frame, isRequeste
     case FrameType.WindowUpdate:
       return (stream === 0 || isRequested) && payload.length === 4 && readUint32(payload, 0) > 0;
     default:
-      return isRequested || type > FrameType.Continuation; // unknown types are ignored
+      return isRequested || type > FrameType.Continuation; // unknown frame types are valid, and are ignored
   }
 }
 
@@ -145,7 +145,10 @@ export function encodeSettings(settings: readonly (readonly [id: number, value: 
   return encodeFrame({ type: FrameType.Settings, flags: 0, stream: 0, payload });
 }
 
-/** Returns the settings in a SETTINGS frame. Ignores ids above 255, because all standard ones are lower. */
+/**
+ * Returns the settings in a SETTINGS frame. Ignores ids above 255, because all standard settings have lower
+ * ids.
+ */
 export function readSettings(payload: Uint8Array): [id: number, value: number][] {
   const settings: [number, number][] = [];
   for (let at = 0; at + SETTING_BYTES <= payload.length; at += SETTING_BYTES) {

@@ -72,8 +72,8 @@ export class Http2Front implements Connection, Watched {
   }
 
   /**
-   * Drains the connection: closes it after the open requests. A new connection stays open for a grace period, because its first
-   * request may be in flight.
+   * Drains the connection, which then closes after the open requests. A new connection stays open for a grace
+   * period, because the first request may be in flight.
    */
   drain(): void {
     const { deadlines, limits } = this.options.context;
@@ -114,7 +114,8 @@ export class Http2Front implements Connection, Watched {
       return passthrough ?? new Http2Connection(conn, source, { context, client, isGreeted: true });
     } catch (error) {
       if (!(error instanceof HttpError)) throw error;
-      // A malformed host is no reason to refuse later requests.
+      // A malformed host in the first request (400) must not cause later requests on this connection to be
+      // refused.
       const refusal = error.status === 400
         ? undefined
         : new HttpError(error.status, error.message, { retryAfterSeconds: error.retryAfterSeconds });
@@ -122,7 +123,10 @@ export class Http2Front implements Connection, Watched {
     }
   }
 
-  /** Connects to the workload of a host. Returns undefined unless that speaks HTTP/2. Throws {@linkcode HttpError}. */
+  /**
+   * Connects to the workload that serves a host, in order to pass the whole connection through. Returns
+   * undefined if the workload does not speak HTTP/2. Throws {@linkcode HttpError}.
+   */
   async #passThrough(authority: Authority): Promise<Http2Passthrough | undefined> {
     const { conn, source, options: { context, client } } = this;
     const outage = context.routes.outage(client.hostPort, authority);
@@ -155,11 +159,11 @@ export class Http2Front implements Connection, Watched {
   }
 }
 
-/** A connection to a workload, directly or through the proxy of its node. */
+/** A connection to a workload, either direct or through the proxy on the workload's node. */
 interface WorkloadConnection {
   connection: UpstreamConnection;
   upstream: Upstream;
-  /** Route to the workload: the requested route, or that of another replica of the service. */
+  /** The route that was used: the requested route, or the route of another replica of the same service. */
   route: ChosenRoute;
 }
 
@@ -171,8 +175,8 @@ class WorkloadDialer implements Watched {
   constructor(private readonly options: { context: WorkerContext; client: ClientInfo }) {}
 
   /**
-   * Opens a tunnel to the workload of a route, or to another replica of its service. `currentRoute` returns the latest route, which
-   * shows whether the workload has moved. Throws {@linkcode HttpError}.
+   * Opens a tunnel to the workload of a route, or to another replica of the same service. `currentRoute`
+   * returns the latest route, which shows whether the workload has moved. Throws {@linkcode HttpError}.
    */
   async dial(route: ChosenRoute, currentRoute: () => ChosenRoute | undefined): Promise<WorkloadConnection> {
     const { context, client: { address, hostPort, secure } } = this.options;

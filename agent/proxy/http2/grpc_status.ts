@@ -3,12 +3,12 @@ import type { HeaderField } from "./hpack.ts";
 
 /** gRPC status codes by HTTP status, mapped as gRPC clients do. HTTP statuses that are not listed map to UNKNOWN. */
 const GRPC_STATUS: ReadonlyMap<number, number> = new Map([
-  [400, 13], // INTERNAL
-  [401, 16], // UNAUTHENTICATED
-  [403, 7], // PERMISSION_DENIED
-  [404, 12], // UNIMPLEMENTED
+  [400, 13], // gRPC status INTERNAL
+  [401, 16], // gRPC status UNAUTHENTICATED
+  [403, 7], // gRPC status PERMISSION_DENIED
+  [404, 12], // gRPC status UNIMPLEMENTED
   [501, 12],
-  [421, 14], // UNAVAILABLE
+  [421, 14], // gRPC status UNAVAILABLE
   [429, 14],
   [502, 14],
   [503, 14],
@@ -22,8 +22,8 @@ export function isGrpc(contentType: string): boolean {
 }
 
 /**
- * Returns the header fields of a gRPC error response (Trailers-Only). gRPC clients show its message; they would ignore the message
- * of an HTTP error response.
+ * Returns the header fields of a gRPC error response (Trailers-Only). gRPC clients show the message in such a
+ * response, but would ignore the body of an HTTP error response.
  */
 export function grpcFailure(error: Pick<HttpError, "status" | "message">): HeaderField[] {
   return [["content-type", "application/grpc"], ...grpcTrailers(error)];

@@ -16,8 +16,8 @@ import { editLines, type HeaderEdits } from "../rules/header_rules.ts";
 import type { Upstream } from "../types.ts";
 
 /**
- * Fields that are not forwarded: those that HTTP/2 does not allow (RFC 9113 §8.2.2), hop-by-hop fields, and
- * fields that the proxy sets itself.
+ * Header fields that are not forwarded: fields that HTTP/2 does not allow (RFC 9113 §8.2.2), hop-by-hop
+ * fields, and fields that the proxy sets itself.
  */
 const DROPPED = new Set([
   "connection",
@@ -36,7 +36,7 @@ const DROPPED = new Set([
   HOP_FIELD,
 ]);
 
-/** An HTTP/2 request with its route, to be sent as HTTP/1.1. */
+/** A routed HTTP/2 request, ready to be sent to the upstream as HTTP/1.1. */
 export interface RoutedRequest {
   route: ChosenRoute;
   currentRoute(): ChosenRoute | undefined;
@@ -55,8 +55,8 @@ export interface RoutedRequest {
 }
 
 /**
- * Validates and routes a request. Returns a promise if its host name has rules. Throws {@linkcode HttpError}: 400, 404, 413, 414, 421, 431,
- * 501, 503, and like {@linkcode admit}.
+ * Validates and routes an HTTP/2 request. Returns a promise if the host name has rules. Throws {@linkcode
+ * HttpError} with status 400, 404, 413, 414, 421, 431, 501 or 503, and the errors of {@linkcode admit}.
  */
 export function routeRequest(
   request: Request,
@@ -89,7 +89,7 @@ export function routeRequest(
   return admitted(request, checked);
 }
 
-/** What {@linkcode routeRequest} has found out about a request. */
+/** The parts of a request that {@linkcode routeRequest} has parsed and validated. */
 interface Checked {
   context: WorkerContext;
   client: ClientInfo;
@@ -196,7 +196,10 @@ export function loggedHttp2Request(
   return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent };
 }
 
-/** Returns the client's address, scheme, host and port: as reported by a trusted proxy, or otherwise those of the connection. */
+/**
+ * Returns the client's address, scheme, host and port. The values that a trusted proxy reports take
+ * precedence over the values of the connection.
+ */
 export function requestOrigin(
   headers: Headers,
   host: string,

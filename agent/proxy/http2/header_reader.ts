@@ -2,7 +2,7 @@ import { joinBytes } from "../http1/bytes.ts";
 import { ErrorCode, Flag, type Frame, FrameType, Http2Error } from "./frames.ts";
 import { type HeaderField, type HeaderLimits, HpackDecoder } from "./hpack.ts";
 
-/** Length of the priority in a HEADERS frame, bytes. */
+/** Length of the priority fields in a HEADERS frame, in bytes. */
 const PRIORITY_BYTES = 5;
 
 /** The decoded head or trailers of a message. */
@@ -10,7 +10,7 @@ export interface HeaderBlock {
   stream: number;
   /** Whether the message ends with this block (END_STREAM). */
   isEnd: boolean;
-  /** Header fields; undefined if they exceed a limit. */
+  /** The header fields. Undefined if they exceed the limit on number or size. */
   fields: HeaderField[] | undefined;
 }
 

@@ -61,7 +61,8 @@ export class HpackDecoder {
     while (this.#at < block.length) {
       const field = this.#field();
       bytes += field[0].length + field[1].length;
-      // Decoding continues above a limit, to keep the dynamic table in sync with the encoder's.
+      // Decoding continues after a limit is exceeded, to keep the dynamic table in sync with the peer's
+      // encoder.
       isWithin &&= fields.length < this.limits.maxHeaders && bytes <= this.limits.maxHeadBytes;
       if (isWithin) fields.push(field);
     }

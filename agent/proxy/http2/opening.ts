@@ -21,8 +21,8 @@ import { type HeaderBlock, HeaderReader } from "./header_reader.ts";
 import { authorityOf } from "./passthrough_router.ts";
 
 /**
- * Maximum amount of data that a client may send before its first request can be routed, bytes. With more, the connection is
- * closed.
+ * Maximum amount of data that an HTTP/2 client may send before the first request can be routed, in bytes. If
+ * the client sends more, the connection is closed.
  */
 export const MAX_OPENING_BYTES = 128 * 1024;
 
@@ -34,11 +34,12 @@ const ACKNOWLEDGEMENT = encodeFrame({
 });
 
 /**
- * Exchanges settings with an HTTP/2 client and reads its first request head. Many clients send requests only after the exchange.
- * Returns the requested host; an empty string if the client violates the protocol, undefined if it disconnects.
+ * Exchanges settings with an HTTP/2 client, and reads the first request head. The exchange is needed because
+ * many clients send no request before it. Returns the requested host, an empty string if the client violates
+ * the protocol, or undefined if the client disconnects.
  *
- * Afterwards `source` contains the received data again, so that it can be passed through: the preface, all settings merged into one frame,
- * and the other frames except pings.
+ * Afterwards `source` contains the received data again, so that the data can be passed through: the preface,
+ * all settings merged into one frame, and the other frames except pings.
  */
 export async function readOpening(
   conn: WriteHalf,
@@ -91,8 +92,8 @@ export async function readOpening(
 }
 
 /**
- * Forwards the client's settings to a server after {@linkcode readOpening}, and drops the server's acknowledgement, because the
- * client has already received one.
+ * Forwards the client's settings to a server after {@linkcode readOpening}. The server's acknowledgement is
+ * dropped, because the proxy has already acknowledged the settings.
  */
 export async function passSettings(
   source: Source,

@@ -69,7 +69,8 @@ export class Http2Passthrough implements Connection, Watched {
     this.options.context.deadlines.add(this);
     try {
       await Promise.all([this.#forwardRequests(), this.#forwardResponses()]);
-      // Not released after a failure, because a write from the buffers may still be pending.
+      // The buffers are released only on success. After a failure, a write from one of the buffers may still
+      // be pending.
       this.source.release();
       this.options.upstream.source.release();
     } finally {
@@ -84,12 +85,15 @@ export class Http2Passthrough implements Connection, Watched {
     accessLog?.add(loggedFields(fields, { context, client }), { hostPort: client.hostPort, status, bytes });
   }
 
-  /** Drains the connection: accepts no new streams, and closes it after the open ones. */
+  /**
+   * Drains the connection: accepts no new streams, and closes the connection once the open streams have
+   * finished.
+   */
   drain(): void {
     if (this.#isDraining) return;
     this.#isDraining = true;
     this.#core.goAway();
-    this.#reply().catch(() => {}); // the pending read reports the disconnect
+    this.#reply().catch(() => {}); // a write error is ignored, because the pending read reports the disconnect
     this.#touch();
   }
 
@@ -98,7 +102,10 @@ export class Http2Passthrough implements Connection, Watched {
     if (this.#leave()) this.options.context.closer.cut(this.conn);
   }
 
-  /** Drains an idle connection. If the client has not closed it by the next deadline, closes it. */
+  /**
+   * On the idle timeout, drains the connection. If the client has not closed the connection by the next
+   * deadline, closes it.
+   */
   onDeadline(): void {
     if (this.#isDraining || this.#isClientDone) this.#end();
     else this.drain();
@@ -135,7 +142,7 @@ export class Http2Passthrough implements Connection, Watched {
     this.#isClientDone = true;
     if (this.isIdle || this.#isWorkloadLost) return this.#end();
     this.#touch();
-    await conn.closeWrite().catch(() => {}); // the pending read reports a lost workload
+    await conn.closeWrite().catch(() => {}); // an error is ignored, because the pending read reports a lost connection to the workload
   }
 
   async #forwardResponses(): Promise<void> {
@@ -156,7 +163,10 @@ export class Http2Passthrough implements Connection, Watched {
     this.#touch();
   }
 
-  /** Forwards whole frames from `source` until it ends. `take` receives each frame and may return bytes that replace it. */
+  /**
+   * Forwards whole frames until `source` ends. `take` receives each frame, and may return bytes to send
+   * instead of the frame.
+   */
   async #pump(
     source: Source,
     take: (frame: Frame) => Uint8Array | undefined,
@@ -207,11 +217,14 @@ export class Http2Passthrough implements Connection, Watched {
     try {
       await writeAll(this.options.upstream.conn, frames);
     } catch {
-      this.#isWorkloadLost = true; // the pending read reports it
+      this.#isWorkloadLost = true; // the pending read reports the lost connection
     }
   }
 
-  /** Restarts the idle timeout. While streams are open, it applies only if the client has half-closed the connection. */
+  /**
+   * Restarts the idle timeout. While streams are open, the timeout applies only if the client has half-closed
+   * the connection.
+   */
   #touch(): void {
     const { deadlines, limits } = this.options.context;
     if (this.isIdle) {

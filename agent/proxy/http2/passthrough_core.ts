@@ -67,7 +67,7 @@ export class PassthroughCore {
    * already sent one to the client.
    */
   #isAcknowledged = false;
-  /** Highest stream id that the workload accepts, from its GOAWAY frame. */
+  /** Highest stream id that the workload accepts, as announced in the workload's GOAWAY frame. */
   #mostStream = Infinity;
 
   constructor(private readonly options: PassthroughCoreOptions) {
@@ -221,7 +221,7 @@ export class PassthroughCore {
   /** Handles a response's head or trailers, or an interim response. */
   #response({ stream: id, isEnd, fields }: HeaderBlock): Uint8Array {
     const stream = this.#streams.get(id);
-    if (!stream) return NOTHING; // reset by the client
+    if (!stream) return NOTHING; // the client has reset the stream
     if (!fields) {
       throw new Http2Error(ErrorCode.EnhanceYourCalm, "the workload's response headers are too long");
     }
@@ -244,7 +244,10 @@ export class PassthroughCore {
     this.#observe(stream);
   }
 
-  /** Ends a stream whose response has begun. Clients would otherwise wait for the rest until the connection closes. */
+  /**
+   * Terminates a stream whose response was cut off midway. The client would otherwise wait for the rest until
+   * the connection closes.
+   */
   #cut(id: number, { isGrpc, isRequestDone, isResponseDone }: PassthroughStream): void {
     if (isGrpc && !isResponseDone) {
       const error = new HttpError(502, "the workload closed the connection during its response");
@@ -290,8 +293,8 @@ export class PassthroughCore {
 }
 
 /**
- * Returns the settings to forward from a SETTINGS frame. Omits those for header compression, server push and frame size, which the
- * proxy itself determines.
+ * Returns the settings to forward from a SETTINGS frame. Omits the settings for header compression, server
+ * push and frame size, which the proxy determines itself.
  */
 function forwardedSettings(payload: Uint8Array): [id: number, value: number][] {
   const own: readonly number[] = [Setting.HeaderTableSize, Setting.EnablePush, Setting.MaxFrameSize];

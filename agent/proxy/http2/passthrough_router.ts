@@ -13,7 +13,7 @@ import { keyOf } from "../upstream/pool.ts";
 import type { HeaderField } from "./hpack.ts";
 import type { RequestRouter } from "./passthrough_core.ts";
 
-/** Fields that are not forwarded: hop-by-hop fields, and those that the proxy sets itself. */
+/** Header fields that are not forwarded: hop-by-hop fields, and fields that the proxy sets itself. */
 const DROPPED = new Set([
   ...["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "proxy-authorization"],
   ...["host", HOP_FIELD],
@@ -48,7 +48,8 @@ export class PassthroughRouter implements RequestRouter {
     const isPseudo = ([name]: HeaderField) => name.startsWith(":");
     return [
       ...fields.filter((field) => isPseudo(field) && field[0] !== ":authority" && field[0] !== ":scheme"),
-      // Some servers refuse a scheme that differs from that of their connection.
+      // Always "http", because the connection to the workload has no TLS, and some servers reject a scheme
+      // that does not match the connection.
       [":scheme", "http"],
       [":authority", host],
       ...fields.filter((field) => !isPseudo(field) && !DROPPED.has(field[0]) && !isForwarding(field[0])),
@@ -63,12 +64,14 @@ export class PassthroughRouter implements RequestRouter {
   #isHere(authority: Authority): boolean {
     const { context: { routes }, client: { hostPort }, route: { id, replica }, upstream } = this.options;
     const found = routes.lookup(hostPort, authority);
-    // The request waits on the client's next connection.
+    // The service is temporarily unavailable. Returning false makes the client reconnect, and the request
+    // then waits on the new connection.
     if (!found && routes.outage(hostPort, authority)?.isSwitching) return false;
     if (!found) throw routes.refusal(hostPort, authority, Date.now());
     const service = found.replica?.service;
     const route = service?.replicas.find((each) => each.route.id === id)?.route ?? found;
-    // The replica was removed from its service. The client must reconnect to reach another replica.
+    // The connection's replica was removed from the service. The client must reconnect to reach another
+    // replica.
     if (route.id !== id && service !== undefined && service.id === replica?.service.id) return false;
     if (route.id !== id) throw new HttpError(421, "the connection belongs to another workload");
     return candidates(route).some((candidate) => keyOf(candidate) === keyOf(upstream));
@@ -124,8 +127,8 @@ export function authorityOf(fields: readonly HeaderField[]): string {
 }
 
 /**
- * Reports whether a field can be converted to HTTP/1.1 without header injection. Its name must be in lower case (RFC 9113 §8.2.1),
- * because the fields that are not forwarded are compared in that form.
+ * Reports whether a header field can be converted to HTTP/1.1 without header injection. The name must be in
+ * lower case (RFC 9113 §8.2.1), because the list of dropped fields is matched in lower case.
  */
 function isWellFormed([name, value]: HeaderField): boolean {
   const start = name.startsWith(":") ? 1 : 0;

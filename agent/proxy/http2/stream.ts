@@ -22,9 +22,15 @@ import { loggedHttp2Request, responseHeaders, type RoutedRequest, routeRequest }
  * body arrives in this time, the body is sent chunked.
  */
 const EMPTY_BODY_WAIT_MS = 2;
-/** Maximum size of a body that is sent to another node together with its head, bytes: one frame. Others take a round trip more. */
+/**
+ * Maximum size of a request body that is sent to another node together with the request head, in bytes. This
+ * equals one HTTP/2 frame. A larger body needs one more round trip.
+ */
 const MAX_WHOLE_BYTES = 16 * 1024;
-/** Amount of an unread request body that Deno's server buffers: its flow-control window, bytes. */
+/**
+ * Maximum amount of an unread request body that Deno's server buffers, in bytes. This is the server's
+ * flow-control window.
+ */
 const WINDOW_BYTES = 1024 ** 2;
 /**
  * Number of event-loop turns to wait for the reset of a stream. Deno reports resets with a delay; the longest observed delay was
@@ -38,7 +44,7 @@ const HSTS = "strict-transport-security";
 export interface Http2StreamOptions {
   context: WorkerContext;
   client: ClientInfo;
-  /** Whether the connection has reached its stream limit. */
+  /** Whether the connection has reached the limit on concurrent streams. */
   isCrowded: boolean;
   /** Returns the error response to a request for an HTTP/2 workload, which this connection cannot serve. */
   refuseHttp2(): HttpError;
@@ -47,8 +53,9 @@ export interface Http2StreamOptions {
 }
 
 /**
- * An HTTP/2 request, forwarded to its upstream as HTTP/1.1. Trailers and interim responses are dropped, because
- * Request and Response cannot carry them. gRPC needs trailers: `passthrough.ts` serves it.
+ * An HTTP/2 request that is forwarded to the upstream as HTTP/1.1. Trailers and interim responses are
+ * dropped, because Request and Response cannot carry them. gRPC needs trailers, so `passthrough.ts` handles
+ * gRPC instead.
  */
 export class Http2Stream implements Watched {
   deadlineMs = Infinity;
@@ -73,7 +80,7 @@ export class Http2Stream implements Watched {
     if (this.#context.accessLog !== undefined) this.#tally.request = loggedHttp2Request(request, options);
   }
 
-  /** Resolves with the response once its head is known. Never rejects. */
+  /** Forwards the request, and resolves as soon as the response head is known. Never rejects. */
   async respond(): Promise<Response> {
     this.#context.deadlines.add(this);
     this.request.signal.addEventListener("abort", this.#onReset);
@@ -111,7 +118,10 @@ export class Http2Stream implements Watched {
     this.abort();
   };
 
-  /** Lets a failed request wait, and forwards it again. Throws if it may not wait. */
+  /**
+   * Holds a failed request until the workload is available again, then retries it. Rethrows the error if the
+   * request may not wait.
+   */
   #repeat(error: unknown): Promise<Response> {
     if (!mayWait(error) || this.#aborted) throw error;
     if (error.retry.isHttp2) throw this.options.refuseHttp2();
@@ -291,8 +301,8 @@ export class Http2Stream implements Watched {
   }
 
   /**
-   * Sends a response while the client is still sending the request. The response ends only after the request, because an earlier
-   * end would reset the stream, which clients treat as a failure.
+   * Sends a response while the client is still sending the request body. The response is completed only after
+   * the request, because completing it earlier would reset the stream, which clients treat as a failure.
    */
   async #finishAnswer(body: ResponseBody, bytes: Uint8Array): Promise<void> {
     try {
@@ -312,7 +322,7 @@ export class Http2Stream implements Watched {
     if (read) await this.#linger(read.catch(() => {}));
   }
 
-  /** Waits for the given promise, until the request pauses for the linger timeout. */
+  /** Waits for `until` to resolve, but gives up if the request body stalls for the linger timeout. */
   async #linger(until: Promise<void>): Promise<void> {
     const { deadlines, limits } = this.#context;
     const lingering = this.#lingering = Promise.withResolvers<void>();
@@ -342,7 +352,7 @@ export class Http2Stream implements Watched {
     if (this.#aborted) throw new DOMException("The client is gone", "AbortError");
   }
 
-  /** Ends the stream and releases its upstream connection; later calls have no effect. */
+  /** Finishes the stream and releases the upstream connection. Later calls have no effect. */
   #end(): void {
     if (this.#ended) return;
     this.#ended = true;
@@ -451,7 +461,10 @@ export class RequestBody {
     return chunks !== undefined && chunks[0] === undefined;
   }
 
-  /** Returns the body without consuming it, if it arrives within `waitMs` as one chunk of `bytes`. */
+  /**
+   * Returns the whole request body without consuming it, provided that it arrives within `waitMs` as a single
+   * chunk of length `bytes`. Otherwise returns undefined.
+   */
   async whole(bytes: number, waitMs: number): Promise<Uint8Array | undefined> {
     const [first, second] = await this.#peek(2, waitMs) ?? [];
     return first?.length === bytes && second === undefined ? first : undefined;

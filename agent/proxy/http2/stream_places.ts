@@ -1,23 +1,31 @@
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { Occupant, Place } from "../io/shares.ts";
 
-/** The places that the streams of one HTTP/2 connection have in the pool of a worker's streams. */
+/** The slots that the streams of one HTTP/2 connection occupy in the worker's stream pool. */
 export class StreamPlaces implements Occupant {
   readonly #places: Place[] = [];
   #isClosed = false;
 
-  /** `cut` ends the connection with all its streams. It is called if one of them is evicted or gets no place. */
+  /**
+   * `cut` closes the connection with all streams. It is called if a stream is evicted or cannot get a slot.
+   */
   constructor(
     private readonly options: { context: Pick<WorkerContext, "streams" | "counters">; client: ClientInfo },
     private readonly cut: () => void,
   ) {}
 
-  /** Like the connection itself, its streams count as idle until a request names a workload. */
+  /**
+   * Whether the streams count as idle for eviction. Like the connection itself, they do until a request names
+   * a workload.
+   */
   get isIdle(): boolean {
     return this.#places[0]?.workload === "";
   }
 
-  /** Takes or frees places, so that there are `count`. New ones count for the client and workload of the latest request. */
+  /**
+   * Acquires or releases pool slots until the connection has `count` slots. New slots are charged to the
+   * client and workload of the latest request.
+   */
   resize(count: number): void {
     const { context: { streams }, client } = this.options;
     const holder = client.place ?? { client: client.address, workload: "" };
@@ -28,7 +36,7 @@ export class StreamPlaces implements Occupant {
     while (this.#places.length < count && !this.#isClosed) {
       const place = streams.take(holder, this);
       if (place === undefined) this.evict();
-      else if (this.#isClosed) place.release(); // it has evicted this connection
+      else if (this.#isClosed) place.release(); // acquiring the slot has evicted this very connection
       else this.#places.push(place);
     }
   }
@@ -40,7 +48,7 @@ export class StreamPlaces implements Occupant {
     this.cut();
   }
 
-  /** Frees all places for good. */
+  /** Releases all slots permanently. */
   close(): void {
     this.#isClosed = true;
     this.resize(0);

@@ -2,19 +2,20 @@ import type { Conn } from "../io/conn.ts";
 import { Flag, FrameType, HEADER_BYTES, PREFACE, readUint32 } from "./frames.ts";
 
 /**
- * Maximum number of tracked requests. More than any server accepts; one that shuts down ignores requests instead of ending
- * them. Further ones are not tracked.
+ * Maximum number of tracked requests per connection, which is more than any server accepts. Further requests
+ * are not tracked. The limit is needed because a server that is shutting down ignores new requests instead of
+ * resetting them.
  */
 export const MAX_TRACKED = 1_024;
 
-/** Type, flags and stream of a frame. */
+/** Type, flags and stream id of an HTTP/2 frame. */
 type FrameHead = [type: number, flags: number, stream: number];
 
 /** Incremental parser for the frame headers in one direction of an HTTP/2 connection. */
 class FrameHeads {
   readonly #head = new Uint8Array(HEADER_BYTES);
   #filled = 0;
-  /** Number of bytes before the next frame header. */
+  /** Number of payload bytes to skip before the next frame header. */
   #skip: number;
 
   constructor(preface: number, private readonly onFrame: (...frame: FrameHead) => void) {
@@ -58,10 +59,13 @@ export class Http2WorkloadConn implements Conn {
    */
   #repeated = 0;
 
-  /** `onBusy` is called when the first of the concurrent requests begins, and when the last one ends. */
+  /**
+   * `onBusy` is called when the connection changes from having no requests in progress to having some, and
+   * back.
+   */
   constructor(private readonly conn: Conn, private readonly onBusy: (isBusy: boolean) => void) {}
 
-  /** Number of requests whose responses have not been received completely. */
+  /** Number of requests whose response has not been received completely. */
   get openStreams(): number {
     return this.#open.size;
   }

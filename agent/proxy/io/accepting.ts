@@ -6,7 +6,10 @@ import type { Occupant, Place } from "./shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
 import { closeQuietly, type NetConn } from "./conn.ts";
 
-/** A listener and its accept loop. `ended` resolves once the loop has stopped, shortly after the listener is closed. */
+/**
+ * A listener with a running accept loop. `ended` resolves once the loop has stopped, shortly after the
+ * listener is closed.
+ */
 export interface Accepting {
   listener: Deno.Listener<Deno.Conn>;
   ended: Promise<void>;
@@ -20,24 +23,33 @@ export interface Connection {
   drain(): void;
   /** Closes the connection immediately. */
   close(): void;
-  /** Closes a busy connection without answering its requests. Absent if {@linkcode close} does that. */
+  /**
+   * Closes a busy connection without responding to the pending requests. Absent if {@linkcode close} already
+   * behaves that way.
+   */
   cut?(): void;
 }
 
-/** Closes a connection that was evicted from its pool. */
+/** Closes a connection that was evicted from the connection pool. */
 export function evict(connection: Connection): void {
   if (connection.isIdle || connection.cut === undefined) connection.close();
   else connection.cut();
 }
 
-/** A connection as the occupant of a place. `connection` is replaced once its protocol is known. */
+/**
+ * A connection that occupies a slot in a connection pool. `connection` is replaced once the protocol is
+ * known.
+ */
 export class Occupying implements Occupant {
   place?: Place;
   connection?: Connection;
 
   constructor(private readonly counters: Pick<Counters, "evicted">) {}
 
-  /** A connection that has not yet named a workload counts as idle, so that slow request heads are evicted by their age. */
+  /**
+   * Whether the connection counts as idle for eviction. A connection that has not yet named a workload is
+   * idle, so that clients that send the request head slowly are evicted oldest first.
+   */
   get isIdle(): boolean {
     return this.place!.workload === "" || this.connection!.isIdle;
   }
@@ -52,8 +64,8 @@ export class Occupying implements Occupant {
 const ACCEPT_RETRY_MS = 50;
 
 /**
- * Maximum time between closing a connection and the end of its requests, milliseconds. TLS connections take up to one sweep interval
- * of `Deadlines`.
+ * Maximum time between closing a connection and the completion of the connection's requests, in milliseconds.
+ * TLS connections take up to one sweep interval of `Deadlines`.
  */
 const CLOSED_MS = 1_000;
 const POLL_MS = 10;
@@ -79,13 +91,16 @@ async function acceptAll<C extends Deno.Conn>(
   }
 }
 
-/** Closes listeners, and waits for their accept loops to end, because a pending accept keeps the port open. */
+/** Closes listeners, and waits for the accept loops to exit, because a pending accept keeps the port open. */
 export async function stopAccepting(accepting: Accepting[]): Promise<void> {
   for (const { listener } of accepting) closeQuietly(listener);
   await Promise.all(accepting.map(({ ended }) => ended));
 }
 
-/** Waits up to `graceMs` for draining connections to close, then closes the rest. Their requests are counted and logged afterwards. */
+/**
+ * Waits up to `graceMs` for draining connections to close, then closes the rest. Waits briefly afterwards, so
+ * that the aborted requests are counted and logged.
+ */
 export async function closeAll(
   connections: ReadonlyMap<Connection, unknown>,
   graceMs: number,
@@ -98,7 +113,7 @@ export async function closeAll(
   for (let left = CLOSED_MS / POLL_MS; connections.size > 0 && left > 0; left--) await poll();
 }
 
-/** An accepted connection before its protocol is known. */
+/** An accepted connection whose protocol is not known yet. */
 export class Opening implements Connection {
   deadlineMs: number;
   readonly isIdle = true;

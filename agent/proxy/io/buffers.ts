@@ -6,9 +6,9 @@ export const SMALL_BUFFER_BYTES = 32 * 1024;
 /** Size of a buffer for streaming a body, bytes; held only during the transfer. */
 export const LARGE_BUFFER_BYTES = 256 * 1024;
 
-/** Maximum number of free small buffers in the pool. Further ones are left to the garbage collector. */
+/** Maximum number of free small buffers in the pool. Further buffers are left to the garbage collector. */
 export const MAX_FREE_SMALL = 512;
-/** Maximum number of free large buffers in the pool. Further ones are left to the garbage collector. */
+/** Maximum number of free large buffers in the pool. Further buffers are left to the garbage collector. */
 export const MAX_FREE_LARGE = 32;
 
 /**
