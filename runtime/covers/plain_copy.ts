@@ -16,26 +16,39 @@ import type { Entry } from "./cover_calls.ts";
 import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
 import { CoverTransitions } from "./transitions.ts";
 
-/** Name of the copy within a draft, which only root can enter. */
+/**
+ * Name of the copied files' directory inside the draft directory. Only root can enter the draft directory.
+ */
 const FILES = "files";
-/** Space that the copies leave to whatever still runs on their disk, as a share of their size. */
+/**
+ * Free space that the copies must leave for other programs on the same disk, as a fraction of the copies'
+ * size.
+ */
 const MARGIN = 0.1;
 
-/** A path of this machine that gets the files of a volume. */
+/** A host path to which the files of a volume are copied. */
 export interface Destination extends VolumeAtPath {
-  /** Relative path of the file or folder in the volume; empty or absent for all of it. */
+  /**
+   * Relative path of the file or directory to copy from the volume. If empty or absent, the whole volume is
+   * copied.
+   */
   inner?: string;
-  /** Whether no user of the machine can reach it, so that setuid files and devices may stay. */
+  /**
+   * Whether the destination is inaccessible to the machine's ordinary users, so that setuid files and device
+   * files may be kept.
+   */
   isPrivate?: boolean;
-  /** Set if its files need the ids of a user namespace. */
+  /** Id maps of a user namespace. Set if the copied files must be owned by that namespace's host ids. */
   idMaps?: IdMaps;
-  /** The most that it takes, if the volume is on another node. */
+  /** Upper bound of the copy's size in bytes. Set only if the volume is on another node. */
   remoteBytes?: number;
 }
 
 /**
- * Writes the files of a volume to a plain folder or file. They gather in a draft on its file system, by the steps of `LiveCopy` or by
- * {@linkcode receive}, until {@linkcode install}. A later instance continues the draft of one that was killed. No method follows a link.
+ * Copies the files of a volume to an ordinary host directory or file. The files are first collected in a
+ * draft directory on the destination's file system, either by the steps of `LiveCopy` or by {@linkcode
+ * receive}. {@linkcode install} then moves them into place. If the process is killed, a later instance
+ * continues with the same draft. No method follows a symbolic link.
  */
 export class PlainCopy implements Disposable {
   readonly #held = new DisposableStack();
@@ -43,9 +56,9 @@ export class PlainCopy implements Disposable {
   readonly #mounts: CoverMounts;
   #cover: Cover | undefined;
   #target!: Entry;
-  /** The folder at the path if its entries are replaced, because it cannot be renamed. */
+  /** The destination directory, if it cannot be renamed. Its entries are then replaced one by one. */
   #fixed: ForeignFile | undefined;
-  /** The folder with the draft, and with what that replaces. */
+  /** The directory that holds the draft, and afterwards the files that the draft has replaced. */
   #originals!: ForeignFile;
   #draft!: ForeignFile;
   #live: { files: ForeignFile; copy: LiveCopy } | undefined;
@@ -55,7 +68,10 @@ export class PlainCopy implements Disposable {
     this.#mounts = new CoverMounts(store.dataDir);
   }
 
-  /** Creates the folders around the path. Throws `precondition` if it cannot be replaced. */
+  /**
+   * Opens a copy to `destination`, and creates the missing parent directories. Throws `precondition` if the
+   * path cannot be replaced.
+   */
   static async open(destination: Destination, store: CoverStore): Promise<PlainCopy> {
     using opening = new DisposableStack();
     const copy = opening.use(new PlainCopy(destination, store));
@@ -65,7 +81,10 @@ export class PlainCopy implements Disposable {
     return copy;
   }
 
-  /** Throws `exhausted` unless the disks have room for all these copies. Before that, it calls `reclaim` with the bytes that one needs. */
+  /**
+   * Throws `exhausted` unless the disks have enough free space for all these copies. If a disk is short of
+   * space, first calls `reclaim` with the number of bytes needed there.
+   */
   static async requireRoom(
     copies: readonly PlainCopy[],
     { reclaim, signal }: { reclaim: (bytes: number) => Promise<void>; signal: AbortSignal },
@@ -89,12 +108,15 @@ export class PlainCopy implements Disposable {
     }
   }
 
-  /** Whether the path was a covered folder when this was opened. */
+  /** Whether the destination was a managed directory when this copy was opened. */
   get isCovered(): boolean {
     return this.#cover !== undefined;
   }
 
-  /** Reports whether an earlier instance has left files that it has not installed, or the path is still covered, missing or empty. */
+  /**
+   * Returns whether the copy still has to be completed: an earlier instance has left a draft that is not
+   * installed, or the destination is still a managed directory, missing or empty.
+   */
   async isPending(): Promise<boolean> {
     if (this.#cover !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
     return !await exists(this.destination.path) || await isEmptyDirectory(this.destination.path);
@@ -113,7 +135,10 @@ export class PlainCopy implements Disposable {
     return this.#live!.copy.catchUp(signal);
   }
 
-  /** Completes the draft once the workloads have stopped. A covered path fails from now on; throws like `CoverMounts.seal`. */
+  /**
+   * Completes the draft after the workloads have stopped. If the destination is a managed directory, access
+   * to it fails from now on. Throws `precondition` if programs still write there.
+   */
   async finish(signal: AbortSignal): Promise<void> {
     await this.#seal();
     await this.#live!.copy.finish(signal);
@@ -125,7 +150,9 @@ export class PlainCopy implements Disposable {
     await this.#checked();
   }
 
-  /** Fills the draft with a tar archive of the volume, instead of the three steps above. */
+  /**
+   * Fills the draft from a tar archive of the volume. This is the alternative to copying from a local volume.
+   */
   async receive(archive: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
     await this.#seal();
     const files = await this.#mountDraft();
@@ -138,7 +165,10 @@ export class PlainCopy implements Disposable {
     await this.#checked();
   }
 
-  /** Puts the draft at the path, and ends a cover there. Returns where the replaced files are; undefined if there were none. */
+  /**
+   * Moves the draft to the destination path, which stops being a managed directory if it was one. Returns the
+   * path of the replaced files, or undefined if there were none.
+   */
   async install(): Promise<string | undefined> {
     const from = await this.#checked();
     const cover = this.#cover;
@@ -211,7 +241,10 @@ export class PlainCopy implements Disposable {
     }
   }
 
-  /** Returns the path at which programs write the files. A workload that mounts the top of the file system cannot redirect it. */
+  /**
+   * Mounts the draft at a private path, to which the copying programs write, and returns that path. Even a
+   * workload that mounts the top of the file system cannot redirect it.
+   */
   async #mountDraft(): Promise<string> {
     const { idMaps } = this.destination;
     using files = this.#draft.openOrCreate(FILES);
@@ -232,7 +265,10 @@ export class PlainCopy implements Disposable {
     await this.#mounts.seal(this.#cover);
   }
 
-  /** Returns the entry of the draft that will take the path. Throws unless it is a file or a folder, as the path is. */
+  /**
+   * Returns the draft's entry that will replace the destination. Throws unless the entry has the same type as
+   * the destination, file or directory.
+   */
   async #checked(): Promise<Entry> {
     const path = join(FILES, this.destination.inner ?? "");
     const name = basename(path);
@@ -247,13 +283,16 @@ export class PlainCopy implements Disposable {
     );
   }
 
-  /** Replaces an entry. It is missing for an instant, but never empty. */
+  /**
+   * Moves the entry `to` to `aside`, and `from` into its place. The destination is missing for an instant,
+   * but never empty.
+   */
   #swap(from: Entry, { to, aside }: { to: Entry; aside: Entry }): void {
     this.#mounts.calls.rename(to, aside, { mayBeMissing: true });
     this.#mounts.calls.rename(from, to, { mayBeMissing: true });
   }
 
-  /** Gives a folder the entries, owner and mode of `from`, and removes that. */
+  /** Gives a directory the entries, owner and mode of the directory `from`, and then removes `from`. */
   async #swapEntries(
     from: Entry,
     { folder, aside }: { folder: ForeignFile; aside: Entry },
@@ -263,7 +302,8 @@ export class PlainCopy implements Disposable {
     using old = calls.openOrCreate(aside);
     for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
       const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
-      // What the volume has under such a name is kept with the replaced files.
+      // Entries such as `lost+found` belong to the disk and stay. A volume's entry with the same name is put
+      // with the replaced files.
       if (DISK_ENTRIES.includes(name)) calls.rename(from, aside, { mayBeMissing: true });
       else this.#swap(from, { to, aside });
     }

@@ -1,4 +1,4 @@
-/** Finds the programs of the machine that still use a folder which has left its path. */
+/** Finds the programs on the host that still use a directory after it was renamed or unmounted. */
 
 import { readdir } from "node:fs/promises";
 import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
@@ -10,8 +10,9 @@ import { isWithin } from "../volumes/names.ts";
 import { liveMountsIn } from "./layers.ts";
 
 /**
- * Prints the link in /proc, a space, and the target of each working directory, and with an argument also of each file that is open for
- * writing. Such a link is writable. The first `find` that is killed ends the listing.
+ * Shell script that prints a link in /proc, a space, and the link's target, for each process's working
+ * directory. With an argument, it also lists each file that is open for writing, which is recognized by a
+ * writable link. The listing stops as soon as one `find` is killed.
  */
 const LIST_HANDLES = /* sh */ String.raw`{
   printf '%s\n' /proc/[0-9]*/cwd
@@ -20,19 +21,22 @@ const LIST_HANDLES = /* sh */ String.raw`{
   exec find "$@" -maxdepth 1 -perm -u+w -lname "/*" ! -lname /dev/null -printf "%p %l\0"' sh 2>/dev/null`;
 /** Exit code of xargs if `find` has reported an error, as it does for each process that exits meanwhile. */
 const SOME_FAILED = 123;
-/** Time without a new entry after which the listing fails, milliseconds. */
+/** Time without a new entry after which the listing of open files fails, in milliseconds. */
 const LIST_IDLE_MS = 60_000;
 
 /** A working directory of a process, or a file that the process has open for writing. */
 interface Handle {
   pid: string;
-  /** Its link in /proc, and the target of that link. */
+  /** Path of the link in /proc that refers to the directory or file. `target` is the link's target. */
   link: string;
   target: string;
   isFile: boolean;
 }
 
-/** Returns the programs that work in a folder or write to its files, each as `NAME (pid N)`. With `isWriting`, only the latter. */
+/**
+ * Returns the programs whose working directory is in a directory, or that have one of its files open for
+ * writing, each as `NAME (pid N)`. With `isWriting`, returns only the writers.
+ */
 export async function programsIn(folder: string, { isWriting = false } = {}): Promise<string[]> {
   const pids = new Set<string>();
   await visitHandles(({ pid, target, isFile }) => {
@@ -41,7 +45,10 @@ export async function programsIn(folder: string, { isWriting = false } = {}): Pr
   return await describe(pids);
 }
 
-/** Returns the relative paths of the working directories in a folder, also of those that were entered through a live mount that has gone. */
+/**
+ * Returns the working directories of all processes that are inside a directory, as relative paths. Includes
+ * processes that entered through a live mount that has since been detached.
+ */
 export async function enteredDirectories(folder: ForeignFile): Promise<string[]> {
   const root = await Deno.readLink(folder.path);
   const paths: string[] = [];
@@ -53,8 +60,10 @@ export async function enteredDirectories(folder: ForeignFile): Promise<string[]>
 }
 
 /**
- * Returns the programs that can still write to `files` after the live mount of a cover was made read-only and detached. Other mount namespaces
- * have their own copies of it, and the watchdog detaches a live mount that is writable. Without `files`, only those copies count.
+ * Returns the programs that can still write to `files` after the live mount of a managed directory was made
+ * read-only and detached. Such writers can exist because other mount namespaces have their own copies of the
+ * mount, and because the watchdog detaches a live mount while it is writable. Without `files`, only the other
+ * mount namespaces are checked.
  */
 export async function remainingWriters(coverId: string, files: ForeignFile | undefined): Promise<string[]> {
   const own = await namespaceOf("self");
@@ -76,7 +85,11 @@ export async function remainingWriters(coverId: string, files: ForeignFile | und
   return await describe(pids);
 }
 
-/** Calls `visit` for each handle of the machine. Any container can make that list very long, so it is not kept. Throws if it is incomplete. */
+/**
+ * Calls `visit` for each working directory on the machine, and with `withFiles` for each file that is open
+ * for writing. The list is streamed, because any container can make it very long. Throws if the list is
+ * incomplete.
+ */
 async function visitHandles(
   visit: (handle: Handle) => void | Promise<void>,
   { withFiles }: { withFiles: boolean },
@@ -98,14 +111,17 @@ async function visitHandles(
   throw new RuntimeError("failed", `Cannot list the open files: xargs exited with code ${code}`);
 }
 
-/** In a detached mount, the kernel names a file by its path below that mount. */
+/**
+ * Returns whether a link in /proc refers to a file in `files` through a detached mount. For such a mount, the
+ * kernel reports the link's target relative to the mount's root.
+ */
 async function isDetachedIn(
   { link, target }: { link: string; target: string },
   files: ForeignFile,
 ): Promise<boolean> {
   try {
     using named = files.open(`.${target}`);
-    const [a, b] = await Promise.all([Deno.stat(named.path), Deno.stat(link).catch(() => undefined)]); // it was closed
+    const [a, b] = await Promise.all([Deno.stat(named.path), Deno.stat(link).catch(() => undefined)]); // the file was closed
     return a.dev === b?.dev && a.ino === b.ino;
   } catch (error) {
     if (error instanceof PathError) return false;
@@ -123,9 +139,9 @@ function describe(pids: ReadonlySet<string>): Promise<string[]> {
 }
 
 function namespaceOf(pid: string): Promise<string> {
-  return Deno.readLink(`/proc/${pid}/ns/mnt`).catch(() => ""); // it has ended
+  return Deno.readLink(`/proc/${pid}/ns/mnt`).catch(() => ""); // the process has exited
 }
 
 function readOf(pid: string, file: string): Promise<string> {
-  return Deno.readTextFile(`/proc/${pid}/${file}`).catch(() => ""); // it has ended
+  return Deno.readTextFile(`/proc/${pid}/${file}`).catch(() => ""); // the process has exited
 }

@@ -1,6 +1,7 @@
 /**
- * A shell stays in its directory when that is set aside, and would go on with stale files. In a deleted directory its commands fail
- * instead, until `cd .` enters the path anew.
+ * Keeps shells from working in an old directory. A shell stays in its working directory when that directory
+ * is renamed, and would continue with stale files. If the directory is deleted instead, the shell's commands
+ * fail until `cd .` enters the path again.
  */
 
 import { basename, dirname, join } from "node:path";
@@ -12,8 +13,9 @@ import { enteredDirectories } from "./programs.ts";
 import script from "./renew_directories.pl" with { type: "text" };
 
 /**
- * Deletes the directories of a tree in which programs work, and those around them. The tree keeps all its files in new directories, which
- * changes their ctime. Only root may be able to write the folder around `tree`. Throws if a directory stays.
+ * Deletes and recreates the directories of a tree that are some program's working directory, and their
+ * ancestors. All files are moved to the new directories, which changes their ctime. Only root may have write
+ * access to the parent of `tree`. Throws if a directory cannot be replaced.
  */
 export async function shutOutShells(tree: string): Promise<void> {
   using files = openWithoutLinks(tree);
@@ -22,7 +24,7 @@ export async function shutOutShells(tree: string): Promise<void> {
   await renew(tree, [...paths]);
 }
 
-/** Gives a tree the files back that {@linkcode shutOutShells} was moving at a crash. */
+/** Moves files back into a tree if {@linkcode shutOutShells} crashed while it was moving them. */
 export function mendTree(tree: string): Promise<void> {
   return renew(tree, []);
 }

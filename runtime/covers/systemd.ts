@@ -1,4 +1,7 @@
-/** Keeps the jobs of a machine with systemd from seeing the bare folders of covers, at its boot and its shutdown. */
+/**
+ * On machines with systemd, keeps jobs from seeing the empty directory beneath a managed directory during
+ * boot and shutdown.
+ */
 
 import { readdir } from "node:fs/promises";
 import { sleep } from "../lib/async.ts";
@@ -11,13 +14,19 @@ import { blockCovers } from "./transitions.ts";
 import { CoverStore, locationOf } from "./cover_store.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;
-/** Time for which the boot waits for a file system with a cover, seconds. */
+/** How long the boot waits for a file system that contains a managed directory, in seconds. */
 const MOUNT_WAIT_SECONDS = 120;
-/** Time between SIGTERM and SIGKILL, as with systemd, and the interval of looking for the processes; milliseconds. */
+/**
+ * Time between SIGTERM and SIGKILL (the same as systemd's), and how often to check for remaining processes,
+ * in milliseconds.
+ */
 const [GRACE_MS, POLL_MS] = [90_000, 200];
-/** Services whose stop leaves their jobs running. */
+/** Services whose jobs keep running when the service stops. */
 const JOB_RUNNERS = ["cron", "crond", "atd", "ssh", "sshd"].map((name) => `${name}.service`);
-/** Units that wait for a data directory whose file system needs other services, so that not all can. */
+/**
+ * The units that wait for the failing mounts if a file system itself depends on other services, so that the
+ * whole boot cannot wait for it.
+ */
 const LATE_UNITS = [...JOB_RUNNERS, "docker.service", "remote-fs.target", "systemd-user-sessions.service"];
 const AFTER_NETWORK = /^After=.*remote-fs-pre\.target/m;
 
@@ -29,8 +38,9 @@ interface DueMount {
 }
 
 /**
- * Sets up the failing mounts. For covers on file systems that are still due, it lets systemd repeat that after those: `again` has the
- * lines of a `[Service]` section for it. Returns a sentence for each problem.
+ * Sets up the failing mounts of managed directories at boot. For file systems that are not mounted yet,
+ * installs a systemd unit that repeats this step after the mount. `again` is the content of that unit's
+ * `[Service]` section. Returns a message for each problem.
  */
 export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
   const due = await dueMounts();
@@ -45,7 +55,10 @@ export async function blockAtBoot(dataDir: string, again: string): Promise<strin
   return problems;
 }
 
-/** Ends the jobs that have outlived cron and its like, if there are covers. systemd would do that too, but only after it has unmounted the covers. */
+/**
+ * At shutdown, kills the jobs that have outlived cron, atd and sshd, if this node has managed directories.
+ * systemd would kill them too, but only after it has unmounted the managed directories.
+ */
 export async function endLeftJobs(dataDir: string): Promise<void> {
   if ((await new CoverStore(dataDir).list()).length === 0) return;
   for (const pid of await leftJobs()) signalProcess(pid, "SIGTERM");
@@ -55,8 +68,9 @@ export async function endLeftJobs(dataDir: string): Promise<void> {
 }
 
 /**
- * Reports whether systemd mounts the file system of a path only with the network. It takes a cover there for a local file system, and
- * breaks the resulting cycle of its shutdown by skipping the stop of some unit.
+ * Returns whether systemd treats the file system of a path as a network file system. systemd would consider a
+ * managed directory on it a local file system, and break the resulting dependency cycle at shutdown by not
+ * stopping some unit.
  */
 export async function isOnNetwork(path: string): Promise<boolean> {
   if (!await exists("/run/systemd/system")) return false;
@@ -66,7 +80,7 @@ export async function isOnNetwork(path: string): Promise<boolean> {
 async function leftJobs(): Promise<number[]> {
   const pids: number[] = [];
   for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
-    const cgroups = await Deno.readTextFile(`/proc/${pid}/cgroup`).catch(() => ""); // it has ended
+    const cgroups = await Deno.readTextFile(`/proc/${pid}/cgroup`).catch(() => ""); // the process has exited
     if (JOB_RUNNERS.some((unit) => cgroups.includes(`:/system.slice/${unit}\n`))) pids.push(Number(pid));
   }
   return pids;
@@ -83,7 +97,7 @@ async function dueMounts(): Promise<DueMount[]> {
 }
 
 async function runAfter({ unit, needsNetwork }: DueMount, service: string): Promise<void> {
-  // A file, because systemd 257 refuses JobTimeoutSec from systemd-run.
+  // Write a unit file, because systemd 257 rejects JobTimeoutSec from systemd-run.
   const runBefore = async (units: readonly string[]) => {
     const name = `hypercore-folders-${crypto.randomUUID()}.service`;
     const text = `[Unit]
@@ -100,7 +114,8 @@ ${service}
     await output("systemctl", ["start", "--no-block", name]);
   };
   if (needsNetwork) await runBefore(LATE_UNITS);
-  // systemd refuses the first order if the mount waits for an ordinary service.
+  // Fall back to the late units, because systemd rejects an ordering before basic.target if the mount waits
+  // for an ordinary service.
   else await runBefore(["basic.target"]).catch(() => runBefore(LATE_UNITS));
 }
 

@@ -1,6 +1,6 @@
 import { runCommand } from "../lib/command.ts";
 
-/** What programs print for each access to a failing mount. */
+/** Matches the error that programs print for any access to a failing mount. */
 export const FAILS = /not connected/;
 
 /** Runs a shell script with arguments. Returns its output, followed by its errors. */
@@ -13,7 +13,7 @@ export async function shell(script: string, ...args: string[]): Promise<string> 
   return (stdout + stderr).trim();
 }
 
-/** A shell of the machine, which keeps its working directory and its open files between commands. */
+/** A shell on the host that keeps its working directory and its open files between commands. */
 export class OpenShell implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #input: WritableStreamDefaultWriter<Uint8Array>;

@@ -10,12 +10,16 @@ import { CoverMounts, isBare, refusal } from "./mod.ts";
 import { type Cover, locationOf } from "./cover_store.ts";
 import { mendTree } from "./stale_shells.ts";
 
-/** What a path has after the end of its cover: the original, or nothing. A mount point is never left with nothing. */
+/**
+ * What is left at a path when it stops being a managed directory: the old directory, or nothing. A mount
+ * point always gets its old content back.
+ */
 export type Remains = "original" | "nothing";
 
 /**
- * Turns plain folders into covered ones and back, with or without an agent. A folder's new path is stored before it is renamed, so after a
- * crash {@linkcode recover} finds all files. Except for {@linkcode end}, the caller holds the lock of the cover.
+ * Converts ordinary directories to managed directories and back, with or without a running agent. A
+ * directory's new path is stored before the rename, so {@linkcode recover} finds all files after a crash. The
+ * caller must hold the managed directory's lock, except for {@linkcode end}.
  */
 export class CoverTransitions {
   readonly #mounts: CoverMounts;
@@ -24,7 +28,10 @@ export class CoverTransitions {
     this.#mounts = mounts;
   }
 
-  /** Renames the original aside, puts the failing mount at its path, and stores that. After a failure, the original is back. */
+  /**
+   * Converts a path to a managed directory: renames the old directory aside, mounts the failing mount at the
+   * path, and stores the new state. After a failure, the old directory is restored.
+   */
   async take(pending: Cover): Promise<Cover> {
     const mounts = this.#mounts;
     const { path, inode } = pending;
@@ -46,7 +53,8 @@ export class CoverTransitions {
       if (found !== undefined && !cover.isMountPoint) {
         using originals = await mounts.openOriginals(parent);
         const name = nameWithTime(cover.id.slice(-6), Date.now());
-        // It keeps its name, by which tools/launcher.sh recognizes the path of a shell in it.
+        // The old directory keeps its name, by which tools/launcher.sh recognizes the path of a shell that is
+        // still inside.
         cover.original = `${await Deno.realPath(originals.path)}/${name}/${entry.name}`;
         await mounts.store.put(cover);
         using aside = mounts.calls.openOrCreate({ parent: originals, name });
@@ -64,7 +72,10 @@ export class CoverTransitions {
     }
   }
 
-  /** Returns a stored cover, after it has undone an interrupted {@linkcode take} or completed a {@linkcode release}. */
+  /**
+   * Returns the stored state of a managed directory, after undoing an interrupted {@linkcode take} or
+   * completing an interrupted {@linkcode release}.
+   */
   async recover(id: string): Promise<Cover | undefined> {
     const { store } = this.#mounts;
     const cover = await store.get(id);
@@ -75,13 +86,19 @@ export class CoverTransitions {
     await store.remove(id);
   }
 
-  /** Ends a cover, and renames the complete, synced folder `successor` to its path. A mount point has got those files already. */
+  /**
+   * Converts a managed directory back to an ordinary one, by renaming the complete, synced directory
+   * `successor` to its path. If the path is a mount point, the files must already be there.
+   */
   async release(cover: Cover, successor: string): Promise<void> {
     await this.#mounts.store.put({ ...cover, successor });
     await this.recover(cover.id);
   }
 
-  /** Removes the mounts and the consent. Can be repeated, and needs no free space. `PlainCopy` leaves the live files instead. */
+  /**
+   * Removes a managed directory's mounts and root's consent, without copying the current files back;
+   * `PlainCopy` does that. Idempotent, and needs no free space.
+   */
   async end(id: string, remains: Remains): Promise<void> {
     const { store } = this.#mounts;
     using _lock = await store.lock(id);
@@ -107,7 +124,10 @@ export class CoverTransitions {
     await Deno.remove(dirname(original)).catch(ignoreMissing);
   }
 
-  /** Replaces the mounts and the bare folder by a folder, or by nothing. A `folder` that is missing has got there already. */
+  /**
+   * Replaces a managed directory's mounts and the empty directory beneath them with the given directory, or
+   * with nothing. If the given directory is missing, an earlier attempt has already moved it.
+   */
   async #vacate(cover: Cover, folder?: string): Promise<void> {
     const mounts = this.#mounts;
     const { calls } = mounts;
@@ -134,8 +154,8 @@ export class CoverTransitions {
 }
 
 /**
- * Sets up the failing mounts of a node after a boot, without its agent, `except` at or below some paths. Returns a sentence for each that it
- * cannot. Can be repeated.
+ * Sets up the failing mounts of all managed directories after a boot, without the agent. Skips directories at
+ * or below the paths in `except`. Returns a message for each failure. Idempotent.
  */
 export async function blockCovers(
   dataDir: string,

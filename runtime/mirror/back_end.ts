@@ -13,48 +13,69 @@ import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
 /** Options of an NBD client that blocks requests while it reconnects, with QEMU's longest timeout. */
 export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1, discard: "unmap" };
-/** Name of the link to the current back end's socket, in the copy's directory. */
+/** Name of the symbolic link to the current back end's socket, in the volume copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
-/** Beginning of the name of a relay, whose directory exists for as long as a back end may have its branch; see resync/catch_ups.ts. */
+/**
+ * Name prefix of relay daemons, which connect a mirror during a resync. A relay's directory exists for as
+ * long as a back end may be sending writes to it.
+ */
 export const RELAY_PREFIX = "relay-";
-/** Free space below which a disk may just have been full, bytes. More than the ballast, which is released then. */
+/**
+ * If a disk has less free space than this, in bytes, it may just have been full. The value exceeds the
+ * ballast, which is deleted when the disk fills up.
+ */
 const NEARLY_FULL_BYTES = 512 << 20;
-/** Interval of the probes of {@linkcode BackEnds.watch}, milliseconds. */
+/** Interval between the probes of {@linkcode BackEnds.watch}, in milliseconds. */
 const WATCH_MS = 500;
 /** Default of {@linkcode CopyContext.hangMs}. */
 export const HANG_MS = 20_000;
 
-/** A back end: the name of its daemon, and the ids of its peers. */
+/**
+ * The stored description of a back end: the name of its daemon, and the ids of the mirrors to which it
+ * writes.
+ */
 export interface BackEnd {
   name: string;
   peers: string[];
-  /** Those of them whose exports need flushes. */
+  /** The peers whose exports need a separate flush after a write, which costs a second round trip. */
   slowPeers: string[];
-  /** Their exports, as `[host]:port`. */
+  /** Addresses of the peers' exports, as `[host]:port`. */
   addresses: string[];
-  /** Whether the fsync after its exit has failed. Stored, because the kernel reports such an error only once. */
+  /**
+   * Whether the fsync of the local image failed after this back end exited. This is stored because the kernel
+   * reports such an error only once.
+   */
   hasLostWrites?: boolean;
 }
 
 interface ProbeOptions {
   stallMs: number;
-  /** Whether requests are pending. The probes then also write and flush, which finds a disk that hangs. */
+  /**
+   * Whether the volume has pending requests. If so, the probes also write and flush, which detects a hanging
+   * disk.
+   */
   isBusy: boolean;
 }
 
-/** The holder's successive back ends: daemons that confirm a write once the local file and a fixed set of peers have it. */
+/**
+ * Manages the successive back ends of a primary. A back end is a daemon that acknowledges a write once the
+ * local file and a fixed set of peers have it.
+ */
 export class BackEnds {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #record: string;
-  /** Probes without an answer, by daemon and export, with the times of their start. Further ones would pile up in the daemon. */
+  /**
+   * Unanswered probes with their start times, by daemon and export. They are reused, because further probes
+   * would pile up in the daemon.
+   */
   readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
   readonly #current = new Cached<BackEnd | undefined>(async () => {
     const text = await readIfExists(this.#record);
     return text === undefined ? undefined : JSON.parse(text);
   });
-  /** The connections to the back end that was probed last. */
+  /** The NBD connections to the back end that was probed last. */
   #pool: NbdPool | undefined;
 
   constructor(context: CopyContext, image: Image) {
@@ -63,18 +84,22 @@ export class BackEnds {
     this.#record = `${context.dir}/current.json`;
   }
 
-  /** Returns the last back end that could confirm writes, whether or not it runs. */
+  /** Returns the last back end that was able to acknowledge writes, even if it is no longer running. */
   current(): Promise<BackEnd | undefined> {
     return this.#current.get();
   }
 
-  /** Replaces the back end. `whilePaused` runs when neither can write; if it throws, no back end is left. `limits` apply to each peer. */
+  /**
+   * Replaces the back end with one that writes to `links`. `whilePaused` runs while neither the old nor the
+   * new back end can write. If it throws, no back end is left. `limits` apply to each peer.
+   */
   async replace(
     links: readonly PeerLink[],
     { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
   ): Promise<void> {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
-    // Opened now, because fsync reports only errors since the open. After an earlier error, the file may silently lack writes.
+    // Open the image now, because fsync reports only errors that occur after the open. After a missed error,
+    // the file could silently lack writes.
     using file = await Deno.open(this.#image.path);
     const former = await this.current();
     const fault = former && await this.#fault(former);
@@ -83,12 +108,14 @@ export class BackEnds {
     }
     try {
       await this.#start(next, links, limits);
-      // The front end reconnects at once and waits in the socket's backlog. After a refusal it would sleep for seconds.
+      // Pause the new back end, so that the front end reconnects at once and waits in the socket's backlog.
+      // After a refused connection, the front end would sleep for seconds.
       await next.pause();
       await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
       await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
       await this.#removeDaemons(next.name);
-      // QEMU ignores a flush until it has written something itself.
+      // Sync the image here, because the new QEMU process ignores a flush until it has written something
+      // itself.
       const synced = file.sync().catch(async (error) => {
         if (former !== undefined && !limits.signal.aborted) {
           await this.#store({ ...former, hasLostWrites: true });
@@ -123,7 +150,8 @@ export class BackEnds {
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      // Around each job of a catch-up, the daemon waits for all requests, and answers no probe meanwhile.
+      // During a resync, the stalled peers are only a guess. Before and after each copy job, the daemon waits
+      // for all requests and answers no probe.
       const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
       const guess = isGuess && { isGuess };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
@@ -133,7 +161,10 @@ export class BackEnds {
     return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
   }
 
-  /** Probes the current back end until the disposal. The signal aborts when writes wait: with a {@linkcode PeerError} if for a peer. */
+  /**
+   * Probes the current back end until disposal. The signal aborts when writes are blocked. The reason is a
+   * {@linkcode PeerError} if a peer blocks them.
+   */
   watch(): Disposable & { signal: AbortSignal } {
     const stalled = new AbortController();
     const done = new AbortController();
@@ -156,7 +187,7 @@ export class BackEnds {
     return { signal: stalled.signal, [Symbol.dispose]: () => done.abort() };
   }
 
-  /** Ends all back ends. */
+  /** Kills all back ends and deletes their state. */
   async remove(): Promise<void> {
     await this.#removeDaemons();
     this.disconnect();
@@ -164,7 +195,7 @@ export class BackEnds {
     await removeAll(`${this.#context.dir}/${BACK_END_SOCKET}`);
   }
 
-  /** Closes the connections of the probes. */
+  /** Closes the connections that are used for probes. */
   disconnect(): void {
     this.#pool?.[Symbol.dispose]();
     this.#pool = undefined;
@@ -196,7 +227,8 @@ export class BackEnds {
         limits,
       );
     }
-    // Before each read, QEMU's quorum driver would ask all peers for holes. Failing that query on the first child avoids the round trips.
+    // Before each read, QEMU's quorum driver would ask all peers for holes. Making that query fail on the
+    // local child avoids the round trips.
     const local = {
       driver: "blkdebug",
       image: "disk",
@@ -210,13 +242,17 @@ export class BackEnds {
       "vote-threshold": children.length,
       "read-pattern": "fifo",
       discard: "unmap",
-      // The quorum turns FUA into a flush of all children. This option drops that for writes of data; flushes still pass.
-      // Only the one-trip path's front end sends FUA, and the local image is then synchronous.
+      // The quorum driver turns a FUA write into a flush of all children. `no-flush` skips that flush for
+      // data writes, while explicit flushes still pass. This is safe because only the front end for
+      // single-round-trip commits sends FUA, and the local image is then synchronous.
       cache: { "no-flush": links.every(({ isOneTrip }) => isOneTrip) },
     });
   }
 
-  /** Returns the peers that do not answer over the back end's own connections; "unknown" if all do, but a write waits for some. */
+  /**
+   * Returns the peers that do not answer a probe over the back end's own connections. Returns "unknown" if
+   * all peers answer, but a write is still blocked by one of them.
+   */
   async #stalled(
     pool: NbdPool,
     peers: string[],
@@ -248,11 +284,12 @@ export class BackEnds {
       !isBusy || answers("all", () => pool.use("all", (client) => client.probeWrite())),
       ...peers.map((_, index) => answers(peerNode(index), () => pool.use(peerNode(index), probePeer))),
     ]);
-    // Writes wait anyway while this disk hangs, and a mirror that is dropped could not take over.
+    // Blame no peer while the local disk hangs. Writes are blocked anyway, and a mirror that was dropped
+    // could not take over.
     if (!writesLocally && this.#probes.has(`${pool.daemon.name}/disk`)) return [];
     const silent = peers.filter((_, index) => !answered[index]);
     if (silent.length > 0 || !writesLocally || writesToAll) return silent;
-    // A peer may have failed just after its answer.
+    // Probe again, because a peer may have failed just after it answered.
     const late = peers.length <= 1
       ? []
       : await this.#stalled(pool, peers, { stallMs: stallMs / 4, isBusy: false });
@@ -264,7 +301,8 @@ export class BackEnds {
     if (hasLostWrites) return "EIO";
     const fault = new Daemon(this.#context, name).fault();
     if (fault !== "EIO") return fault;
-    // A quorum reports the error of its last child, so the branch of a catch-up hides that of the disk.
+    // The quorum driver reports only the error of its last child. During a resync that child is the relay,
+    // which hides an ENOSPC of the local disk.
     return await this.#mayHaveBranch() && (await diskLevelOf(this.#image.path)).free.bytes < NEARLY_FULL_BYTES
       ? "ENOSPC"
       : fault;

@@ -7,42 +7,52 @@ import type { ExportSockets } from "./export_socket.ts";
 import type { Obstacle } from "./path/choice.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
-/** What the parts of one copy share. */
+/** Settings and services that are shared by all parts of one volume copy. */
 export interface CopyContext {
   /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
   dir: string;
   calls: SystemCalls;
   sockets: ExportSockets;
   log: Log;
-  /** Results of `checkDaemon`, by the inode and change time of the program. Concurrent mounts take turns, so that only one tests it. */
+  /**
+   * Cached results of `checkDaemon`, by the inode and change time of the program. `turn` serializes
+   * concurrent mounts, so that only one of them runs the test.
+   */
   checkedDaemons: { results: Map<string, Obstacle | undefined>; turn: Semaphore };
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
-  /** Top-level cgroup for the daemons; by default they stay in the agent's. */
+  /** Top-level cgroup for the daemons. By default they stay in the agent's cgroup. */
   cgroup?: string;
   /** Fraction of the disk that the node keeps free; by default none. See `MIRROR_FLOOR`. */
   diskReserve?: number;
-  /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */
+  /**
+   * Runs `create`, which starts a daemon or opens a socket, in the network namespace where the daemon or
+   * socket belongs.
+   */
   inNetwork<T>(create: () => T): T;
-  /** Interval of checkpoints (a new stamp and dirty bitmap), milliseconds. A returning peer is sent all blocks written since its last one. */
+  /**
+   * Interval between checkpoints, in milliseconds. Each checkpoint writes a new stamp and starts a new dirty
+   * bitmap. A mirror that comes back is sent all blocks written since its last checkpoint.
+   */
   checkpointMs?: number;
-  /** Pause between heartbeats, milliseconds. */
+  /** Interval between the heartbeats of a mounted volume, in milliseconds. */
   heartbeatMs?: number;
-  /** Pause between the flushes of closed files, milliseconds. */
+  /** Interval between the flushes that make closed files durable, in milliseconds. */
   flushMs?: number;
-  /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
+  /** Time without a completed write after which the primary's disk counts as hanging, in milliseconds. */
   hangMs?: number;
-  /** Time after which a front end that does not answer is killed, milliseconds. */
+  /** Time after which an unresponsive front end is killed, in milliseconds. */
   frontHangMs?: number;
-  /** Time without a completed request after which a flush fails, milliseconds. */
+  /** Time without a completed request after which a flush fails, in milliseconds. */
   idleMs?: number;
-  /** Timeout of a call to a peer during which the workload's writes are blocked, milliseconds. */
+  /** Timeout of a call to a peer during which the workload's writes are blocked, in milliseconds. */
   stepMs: number;
 }
 
 /**
- * Runs a program; throws `exhausted` or `failed` unless it exits with at most `maxCode`. Rejects as soon as `signal` aborts, because a
- * program that waits for a stalled volume cannot be killed. There is no timeout, because some programs visit the whole file system.
+ * Runs a program. Throws `exhausted` or `failed` if the exit code is above `maxCode`. Rejects as soon as
+ * `signal` aborts, without waiting for the program, because a program that is blocked on a stalled volume
+ * cannot be killed. There is no timeout, because some programs visit the whole file system.
  */
 export async function run(
   [program, ...args]: readonly string[],

@@ -1,6 +1,7 @@
 /**
- * The data path of mirrored volumes on one node. It decides nothing: agent/storage/mirrors says who holds a volume and which copies are in
- * sync, and carries the calls of a {@linkcode Peer} to the other node's {@linkcode BlockCopy}. All methods throw RuntimeError.
+ * The interface to the data path of mirrored volumes on one node. The data path makes no decisions:
+ * agent/storage/mirrors decides which node is a volume's primary and which copies are in sync, and forwards
+ * the calls of a {@linkcode Peer} to the other node's {@linkcode BlockCopy}. All methods throw RuntimeError.
  *
  * @module
  */
@@ -9,81 +10,115 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { CopyAge, MountIdentity } from "./stamp.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
-/** Unit in which copies are compared and caught up, bytes. */
+/** Size of the blocks in which copies are compared and resynced, in bytes. */
 export const BLOCK_BYTES = 64 << 10;
 /** Maximum number of blocks in a call for checksums. */
 export const MAX_CHECKSUM_BLOCKS = 1_024;
-/** Number of blocks at which {@linkcode Mirror.listData} stops. Part of the protocol, because a shorter list counts as complete. */
+/**
+ * Maximum number of blocks that {@linkcode Mirror.listData} returns. This is part of the protocol, because a
+ * shorter list counts as complete.
+ */
 export const MAX_LISTED_BLOCKS = 16_384;
-/** Size of the part of an image behind its file system, which ends with the stamp; bytes. */
+/**
+ * Size of the trailer, in bytes. The trailer is the part of a disk image after the file system, and ends with
+ * the stamp.
+ */
 export const TRAILER_BYTES = 1 << 20;
-/** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
+/** Minimum size of a volume copy, in bytes. Sizes are multiples of 1 MiB. */
 export const MIN_COPY_BYTES = 16 << 20;
-/** Largest size of a copy, bytes. */
+/** Maximum size of a volume copy, in bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
-/** Share of its disk's reserve that a mirror leaves free. If it would take that, it fails as on a full disk. */
+/**
+ * Fraction of the disk's reserve that a mirror must leave free. A mirror that would use this space fails as
+ * if the disk were full.
+ */
 export const MIRROR_FLOOR = 0.5;
-/** Time for which a shutdown of the machine waits for a flush that makes progress, milliseconds. */
+/** How long a shutdown of the machine waits for a flush that is still making progress, in milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
-/** Pause between the heartbeats of a mounted volume: writes to all served copies that need no agent. Milliseconds. */
+/**
+ * Interval between the heartbeats of a mounted volume, in milliseconds. A heartbeat is a write to all served
+ * copies, and needs no agent.
+ */
 export const HEARTBEAT_MS = 2_000;
-/** Longest {@linkcode Mirror.idleMs} of a healthy mount, whether or not its agent runs; milliseconds. */
+/**
+ * Maximum {@linkcode Mirror.idleMs} while the primary is healthy, even if the primary's agent is not running,
+ * in milliseconds.
+ */
 export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
-/** What the operator is told about a volume after {@linkcode Holder.abort}. */
+/** Message for the operator about a volume whose mount was aborted. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses the writes that were not synced";
 /** Number of snapshots that a volume can have at a time. */
 export const MAX_SNAPSHOTS = 4;
-/** Why a {@linkcode Snapshot} ends or is refused. */
+/** Messages that say why a {@linkcode Snapshot} broke or was refused. */
 export const SNAPSHOT_REASONS = {
   unmount: "it was unmounted meanwhile",
   growth: "it was enlarged meanwhile; try again",
   tooMany: `${MAX_SNAPSHOTS} backups or exports are reading it already; try again when one has finished`,
 };
 
-/** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. Implemented by `QemuBlockStore` in mod.ts. */
+/**
+ * The volume copies of a node. The daemons of a copy outlive the agent, and the next agent finds them by the
+ * copy's id. Implemented by `QemuBlockStore` in mod.ts.
+ */
 export interface BlockStore {
-  /** Returns which program or device this node lacks to store copies, with a remedy; undefined if none. */
+  /**
+   * Returns a message with a remedy if this node lacks a program or device that it needs to store copies.
+   * Otherwise returns undefined.
+   */
   lacks(): Promise<string | undefined>;
-  /** Like {@linkcode lacks}, but also returns what only catch-ups lack. That is for reports: such a node can still be a mirror. */
+  /**
+   * Like {@linkcode lacks}, but also reports features that only a resync needs. Use this for reports only,
+   * because such a node can still be a mirror.
+   */
   defect(): Promise<string | undefined>;
   /**
-   * Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory.
-   * With `skipsZeros`, written zeros take no space. That is for filling a new image: a database writes zeros in order to reserve space.
+   * Returns a handle for a volume copy, which need not exist yet. `id` matches `[\w-]{1,64}`. `image` is the
+   * path of the image file, in an existing directory. With `skipsZeros`, written zeros take no space. Use
+   * that only to seed a new image, because a database writes zeros in order to reserve space.
    */
   copy(id: string, image: string, options?: { skipsZeros?: boolean }): BlockCopy;
   /** Returns the ids of the copies that have daemons or mounts. */
   active(): Promise<string[]>;
-  /** Ends the daemons and mounts of a copy at once, whatever they wait for. Its file can then be renamed or deleted. */
+  /**
+   * Kills the daemons and removes the mounts of a copy at once, even if they are blocked. The image file can
+   * then be renamed or deleted.
+   */
   abort(id: string): Promise<void>;
 }
 
 /** A node's copy of a volume: a sparse file with an ext4 file system. Implemented by `QemuCopy` in mod.ts. */
 export interface BlockCopy {
-  /** Creates the file atomically: with an empty file system, or blank for a mirror that will catch up. */
+  /**
+   * Creates the image file atomically, with an empty file system. With `isBlank`, the file has no file
+   * system, for a mirror that will be resynced.
+   */
   create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void>;
-  /** Returns the sizes. Does not wait for a stalled volume. */
+  /** Returns the size and disk usage of the copy. Does not wait for a stalled volume. */
   usage(): Promise<CopyUsage>;
-  /** Returns undefined unless the copy is mounted on a path that never gives the space of deleted files back. Does not wait. */
+  /**
+   * Returns the space that deleted files still occupy in the image. Returns undefined unless the copy is
+   * mounted with a data path that never frees such space. Does not wait for a stalled volume.
+   */
   deletedSpace?(): Promise<DeletedSpace | undefined>;
   readonly holder: Holder;
   readonly mirror: Mirror;
 }
 
-/** Sizes of a copy. */
+/** Size and disk usage of a volume copy. */
 export interface CopyUsage {
-  /** Room for the file system, without the trailer. */
+  /** Capacity available to the file system in bytes, excluding the trailer. */
   sizeBytes: number;
-  /** Space that the file takes on the node's disk. */
+  /** Space that the sparse image file occupies on the node's disk, in bytes. */
   allocatedBytes: number;
   /** Free and total space and inodes of the file system, while it is mounted. */
   level?: DiskLevel;
 }
 
-/** What the space of a copy on its node's disk is taken by, bytes. */
+/** Breakdown of the space that a volume copy occupies on the node's disk, in bytes. */
 export interface DeletedSpace {
-  /** Deleted files, and the written part of the journal. */
+  /** Space occupied by deleted files, and by the written part of the journal. */
   deletedBytes: number;
-  /** Files that exist. */
+  /** Space occupied by existing files. */
   dataBytes: number;
 }
 
@@ -91,83 +126,133 @@ export interface DeletedSpace {
 export const MAX_JOURNAL_BYTES = 64 << 20;
 
 /**
- * What a crash leaves of writes that were not synced; see "Files after a crash" in docs/explanations/mirrors.md.
+ * The ext4 data mode, which decides what a crash leaves of writes that were not synced; see "Files after a
+ * crash" in docs/explanations/mirrors.md.
  *
  * - `ordered`: a file that was replaced by a rename has its old or its new content. A log can end in zeros.
- * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes more round trips.
+ * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes more round
+ *   trips.
  */
 export type DataMode = "ordered" | "journaled";
 
 /** State of a mounted file system. */
 export interface FileSystemState {
-  /** Capacity to which the file system has been grown, bytes. Less than that of its copy while a resize is incomplete. */
+  /**
+   * Capacity to which the file system has been grown, in bytes. It is less than the copy's size while a
+   * resize is incomplete.
+   */
   filledBytes: number;
-  /** Whether it is mounted read-only, because `e2fsck` does not repair its errors unattended. */
+  /**
+   * Whether the file system is mounted read-only, because it has errors that `e2fsck` does not repair
+   * unattended.
+   */
   isDamaged: boolean;
-  /** Whether this node may grow it while it is mounted. */
+  /** Whether this node can grow the file system while it is mounted. */
   growsMounted: boolean;
-  /** Absent for a mount that 0.4.0 has made, which gives the guarantees of neither mode. */
+  /**
+   * The data mode of the mount. Absent for a mount made by release 0.4.0, which gives the guarantees of
+   * neither mode.
+   */
   dataMode?: DataMode;
 }
 
-/** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/explanations/mirrors.md. */
+/**
+ * The method by which the writes of a mounted volume reach all copies. All methods give the same guarantee;
+ * see docs/explanations/mirrors.md.
+ */
 export interface DataPath {
-  /** With one mirror, a commit takes one round trip if `one-trip`, and two if `two-trip`. `buffered` lacks direct I/O, and can take one per page. */
+  /**
+   * With one mirror, a commit takes one round trip with `one-trip`, and two with `two-trip`. `buffered` lacks
+   * direct I/O, and can take one round trip per page.
+   */
   kind: "one-trip" | "two-trip" | "buffered";
-  /** Why the volume has this path, for users. */
+  /** Explanation for users of why the volume uses this data path. */
   reason: string;
-  /** The peer that the reason is about. */
+  /** Id of the peer that `reason` refers to. */
   peerId?: string;
 }
 
-/** Operations on the primary's copy. A peer is "served" while it gets each write synchronously. Implemented by `HolderStack` in holder.ts. */
+/**
+ * Operations on the primary's copy of a volume. A peer is "served" while it receives each write
+ * synchronously.
+ */
 export interface Holder {
   /**
-   * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
-   * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then
-   * leaves nothing mounted.
-   * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then has neither stamps nor heartbeats.
-   * `dataMode` is `ordered` by default, and cannot change until the unmount.
+   * Closes this copy's export, and mounts the copy. Each write is acknowledged by all `peers`. The peers must
+   * be identical to this copy, as they are after a clean {@linkcode unmount} on any node, or after a resync.
+   * Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then leaves nothing mounted.
+   *
+   * `identity` is written to the stamps of this mount. Omit it only to seed a new image, which then has
+   * neither stamps nor heartbeats. `dataMode` is `ordered` by default, and cannot change until the unmount.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity, options?: { dataMode?: DataMode }): Promise<void>;
-  /** Reports whether the kernel has noted an error in the unmounted file system since its last check. */
+  /**
+   * Returns whether the kernel has recorded an error in the file system since its last check. The copy must
+   * not be mounted.
+   */
   hasErrors(): Promise<boolean>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
   fileSystem(): Promise<FileSystemState | undefined>;
-  /** Returns the path, which {@linkcode mount} chooses and {@linkcode serve} can change; undefined without a mount. Does not wait. */
+  /**
+   * Returns the volume's data path, which {@linkcode mount} chooses and {@linkcode serve} can change. Returns
+   * undefined if the volume is not mounted. Does not wait for a stalled volume.
+   */
   dataPath(): Promise<DataPath | undefined>;
-  /** Bind-mounts the volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
+  /**
+   * Creates the directory `target`, and bind-mounts the volume's files there until the volume is unmounted.
+   * Idempotent.
+   */
   bind(target: string): Promise<void>;
   /**
-   * Replaces the back end by one with exactly these peers, each with a new export and key. Writes wait meanwhile, and none fails.
-   * Leave a peer out only AFTER an epoch without it is decided. A new peer must have caught up just before; it is equal and
-   * synchronous when this resolves, so add it to the set AFTERWARDS. After a {@linkcode PeerError}, writes may wait until the next call.
+   * Replaces the back end with one that serves exactly these peers, each with a new export and key. Writes
+   * wait during the change, and none fails. After a {@linkcode PeerError}, writes may wait until the next
+   * call.
+   *
+   * Leave a peer out only AFTER the cluster has decided on an epoch without it. A new peer must have finished
+   * a resync just before. It is identical and synchronous once this call resolves, so add it to the in-sync
+   * set only AFTERWARDS.
    */
   serve(peers: readonly Peer[]): Promise<void>;
   /**
-   * Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during
-   * other calls, or less often while it {@linkcode isIdle}.
+   * Probes the daemons and peers, even if the volume is idle. Takes at most about `stallMs`. Call it twice a
+   * second, also during other calls, or less often while {@linkcode isIdle} is true.
    */
   check(stallMs: number): Promise<HolderState>;
-  /** Reports whether the mounted volume has had no request since the previous call, and none waits. It costs far less than a check. */
+  /**
+   * Returns whether the mounted volume has had no request since the previous call, and has none pending. This
+   * is far cheaper than {@linkcode check}.
+   */
   isIdle(): boolean;
-  /** Returns the time since the latest heartbeat that all served copies have answered was sent, milliseconds; infinity without one. */
+  /**
+   * Returns the age in milliseconds of the latest heartbeat that all served copies have answered, counted
+   * from when it was sent. Returns infinity if there is none.
+   */
   unansweredMs(): Promise<number>;
   /**
-   * Makes a peer that is not served equal, in one pass. Uses the dirty bitmap if the peer's stamp is recent enough, otherwise checksums.
-   * After that comparison the peer is marked as incomplete, and gets each write until it is served or `signal` aborts. It confirms and
-   * fails none, and is left out if it lets one wait for seconds. The next call continues where this one has failed.
-   * Without a mount, only a peer that `isOutdated` is marked; one that differs in unconfirmed writes stays promotable. Throws {@linkcode PeerError}.
+   * Resyncs a peer that is not served, so that it becomes identical in one pass. Uses the dirty bitmap if the
+   * peer's stamp is recent enough, and checksums otherwise. Throws {@linkcode PeerError}, and the next call
+   * continues where this one failed.
+   *
+   * After the comparison, the peer is marked as incomplete, and receives each new write until it is served or
+   * `signal` aborts. Writes do not depend on its acknowledgement, and it is disconnected if it delays a write
+   * for seconds.
+   *
+   * If the volume is not mounted, the peer is marked only with `isOutdated`. A peer that differs only in
+   * unacknowledged writes can then still take over.
    */
   catchUp(
     peer: Peer,
     options: PassOptions & { distrustsBitmap?: boolean; isOutdated?: boolean },
   ): Promise<void>;
-  /** Reports whether {@linkcode serve} can add a peer: its catch-up has ended, and it has missed no write since. Each `serve` ends that. */
+  /**
+   * Returns whether {@linkcode serve} can add a peer, because the peer's resync has finished and it has
+   * missed no write since. Each call of `serve` resets this.
+   */
   hasCaughtUp(peerId: string): boolean;
   /**
-   * Makes the unmounted copy equal to a peer's, which must have a stamp. With `isOutdated` it is incomplete from the first change on; one that
-   * differs only in unconfirmed writes stays usable throughout. Throws {@linkcode PeerError}.
+   * Makes this unmounted copy identical to a peer's copy, which must have a stamp. With `isOutdated`, this
+   * copy is marked as incomplete before the first change. A copy that differs only in unacknowledged writes
+   * stays usable throughout. Throws {@linkcode PeerError}.
    */
   fetch(
     peer: Peer,
@@ -176,115 +261,167 @@ export interface Holder {
       & Pick<PassOptions, "onlyIfEqual" | "dataBytes" | "onProgress" | "signal">,
   ): Promise<void>;
   /**
-   * Keeps the {@linkcode RecentWrites} of two or more served peers known and few. They must be in sync. Call it every few seconds; it
-   * calls them only after a new back end or many writes. Throws {@linkcode PeerError}, which only makes a later comparison longer.
+   * Rotates the dirty bitmaps of two or more served, in-sync peers, so that their {@linkcode RecentWrites}
+   * stay known and small. Call it every few seconds. It contacts the peers only after a change of the back
+   * end or after many writes. Throws {@linkcode PeerError}, whose only consequence is that a later comparison
+   * takes longer.
    */
   trackWrites(peers: readonly Peer[], signal: AbortSignal): Promise<void>;
   /** Returns the numbers of the blocks in which a served peer differs, while the workload runs. Changes nothing. */
   compare(peer: Peer, options: PassOptions): Promise<number[]>;
   /**
-   * Enlarges the mounted copy and those of the served `peers`. Returns false if the kernel refuses to grow a mounted file system; it then
-   * grows at the next mount. Repeat it after a failure. Throws `invalid` for a smaller size.
+   * Enlarges the mounted copy and the copies of the served `peers`. Returns false if the kernel refuses to
+   * grow a mounted file system, which then grows at the next mount. Call it again after a failure. Throws
+   * `invalid` for a smaller size.
    */
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
-  /** Reports whether the copy is mounted, and by a build that has {@linkcode prepareSnapshot}. A mount outlasts an upgrade. */
+  /**
+   * Returns whether the copy is mounted, and was mounted by a build that supports {@linkcode
+   * prepareSnapshot}. A mount can be older than the agent, because it survives an upgrade.
+   */
   hasSnapshots(): Promise<boolean>;
   /** Whether a snapshot exists, which {@linkcode grow} would break. */
   readonly isSnapshotInUse: boolean;
   /**
-   * Does the slow part of a snapshot while the workload runs, and keeps flushing the volume until it is taken. Throws like a
-   * {@linkcode Snapshot}, and `exhausted` beyond {@linkcode MAX_SNAPSHOTS}.
+   * Does the slow part of a snapshot while the workload runs, and keeps flushing the volume until the
+   * snapshot is taken. Throws the same errors as a {@linkcode Snapshot}, and `exhausted` beyond {@linkcode
+   * MAX_SNAPSHOTS}.
    */
   prepareSnapshot(signal: AbortSignal): Promise<Snapshot>;
-  /** Lets the files take at most this much of a larger file system, until the unmount. Writes nothing to the volume. */
+  /**
+   * Limits the space that files may use to `limitBytes`, if the file system is larger, until the unmount.
+   * Writes nothing to the volume.
+   */
   limit(limitBytes: number): Promise<void>;
-  /** Returns a copy of a directory's files into the mounted volume (`in`), or the reverse (`out`). Only the first outlasts a clean unmount. */
+  /**
+   * Returns an operation that copies a directory's files into the mounted volume (`in`), or the reverse
+   * (`out`). Only `in` survives a clean unmount.
+   */
   copyFiles(direction: "in" | "out", dir: string, options?: { onProgress?: OnProgress }): FileCopy;
   /**
-   * Writes what the kernel has cached of the volume to all served copies, however long that takes. Throws `timeout` if it makes no
-   * progress. The volume stays in use, and {@linkcode serve} can drop a peer meanwhile. Does nothing without a mount.
+   * Writes the volume's page cache to all served copies, however long that takes. Throws `timeout` if there
+   * is no progress. The volume stays in use, and {@linkcode serve} can drop a peer during the flush. Does
+   * nothing if the volume is not mounted.
    */
   flush(signal?: AbortSignal): Promise<void>;
   /**
-   * Flushes, unmounts and ends the daemons. Throws if the flush fails, and then leaves the volume mounted. Returns whether all served peers
-   * are equal to this copy block by block: not if a peer failed after the flush. Files that are still open fail from then on. False without a mount.
-   * Unlike {@linkcode flush}, it throws `timeout` within seconds if a peer is silent.
+   * Flushes and unmounts the volume, and stops the daemons. Files that are still open fail from then on. If
+   * the flush fails, throws and leaves the volume mounted. Unlike {@linkcode flush}, throws `timeout` within
+   * seconds if a peer does not respond.
+   *
+   * Returns whether all served peers are identical to this copy. Returns false if a peer failed after the
+   * flush, or if the volume was not mounted.
    */
   unmount(): Promise<boolean>;
-  /** Ends the mount and the daemons by force. As in a power cut, what was not synced is lost. Idempotent. */
+  /**
+   * Removes the mount and kills the daemons by force. As in a power cut, writes that were not synced are
+   * lost. Idempotent.
+   */
   abort(): Promise<void>;
 }
 
 /**
- * The files of a mounted volume at one instant. It outlasts changes of the peers. An unmount, a growth, a filling disk and the end of the
- * agent break it, and never wait for its readers. The messages of its errors are only reasons, about "it", the volume. Disposal never throws.
+ * The files of a mounted volume at one instant. A snapshot survives changes of the peers. It breaks when the
+ * volume is unmounted or grown, when the disk fills up, or when the agent exits, and none of these waits for
+ * readers. Error messages contain only a reason, in which "it" is the volume. Disposal never throws.
  */
 export interface Snapshot extends AsyncDisposable {
   /**
-   * Fixes the instant. Call it once, while the volume's users are paused. Its duration does not grow with the page cache: if that had
-   * too much for a short flush, `isFlushed` is false, and the snapshot is what a power cut would leave, with every synced write.
+   * Takes the snapshot. Call this once, while the volume's workloads are paused. The duration does not grow
+   * with the page cache. If the cache held too much for a short flush, `isFlushed` is false, and the snapshot
+   * is what a power cut would leave, with every synced write.
    */
   take(signal: AbortSignal): Promise<{ isFlushed: boolean }>;
-  /** Mounts it read-only, and returns a directory that has the files in `data`. Idempotent. */
+  /**
+   * Mounts the snapshot read-only, and returns a directory whose subdirectory `data` has the files.
+   * Idempotent.
+   */
   open(): Promise<string>;
   /** Aborts soon after the snapshot has broken. Reads can fail or return wrong data before that. */
   readonly broken: AbortSignal;
-  /** Throws the reason of {@linkcode broken} unless all reads so far were right. */
+  /**
+   * Throws the reason of {@linkcode broken} unless all reads of the snapshot so far have returned correct
+   * data.
+   */
   verify(): Promise<void>;
 }
 
-/** Makes one tree of files equal to another; see `LiveCopy`. The methods throw `exhausted` if the files do not fit. */
+/**
+ * Makes one directory tree identical to another; see `LiveCopy`. The methods throw `exhausted` if the files
+ * do not fit.
+ */
 export interface FileCopy extends Disposable {
-  /** Copies while the workload runs. Optional. */
+  /** Copies the files while the workload is running. Calling this is optional. */
   prepare(signal: AbortSignal): Promise<void>;
-  /** Copies the rest after its stop, durably. */
+  /** Copies the remaining changes durably, after the workload has stopped. */
   finish(signal: AbortSignal): Promise<void>;
 }
 
-/** Result of {@linkcode Holder.check}. Peers are given by their ids. */
+/** The state of a primary's copy, as found by probing it. Peers are given by their ids. */
 export type HolderState =
   | { kind: "unmounted" }
   /**
-   * Writes wait if a peer is `stalled`: it is dead or cut off, or its disk is full, fails or hangs. With `isGuess`, several peers are
-   * listed of which only one may be at fault; {@linkcode Holder.serve} fails at that one.
+   * Writes are blocked if a peer is `stalled`: the peer is dead or cut off, or its disk is full, failing or
+   * hanging. With `isGuess`, several peers are listed although only one may be at fault. The next call of
+   * `serve` then fails with an error for the faulty peer.
    */
   | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true }
   /** A call is mounting, unmounting or replacing the back end. */
   | { kind: "changing" }
-  /** The back end has ended or does not answer. Writes wait for {@linkcode Holder.serve}. */
+  /** The back end has exited or does not respond. Writes are blocked until `serve` starts a new back end. */
   | { kind: "no-back-end"; peers: string[] }
-  /** This node's disk is full or fails. Writes wait. Let a mirror take over; if `isFull`, `serve` can also try again. */
+  /**
+   * This node's disk is full or failing, and writes are blocked. The caller should let a mirror take over. If
+   * `isFull`, it can also try `serve` again.
+   */
   | { kind: "disk-failed"; reason: string; isFull: boolean }
-  /** This node's disk has not completed a write for a long time. Writes wait, and the back end cannot be killed. */
+  /**
+   * This node's disk has not completed a write for a long time. Writes are blocked, and the back end cannot
+   * be killed.
+   */
   | { kind: "disk-hangs" }
-  /** The kernel has found an error in the file system, and refuses writes. Stop the workload and abort; the next mount checks it. */
+  /**
+   * The kernel has found an error in the file system, and rejects writes. The caller should stop the workload
+   * and abort the mount. The next mount checks the file system.
+   */
   | { kind: "read-only" }
-  /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and abort, which is an unclean end. */
+  /**
+   * The front end has exited, or was killed because it hung, so the workload gets I/O errors. The caller
+   * should stop the workload and abort the mount, which counts as an unclean unmount.
+   */
   | { kind: "broken" };
 
-/** Rate limit, progress and cancellation of a catch-up or comparison. */
+/** Rate limit, progress and cancellation of a resync or comparison. */
 export interface PassOptions {
-  /** Rate limit of the data that is sent; for a comparison, of the data that is read. */
+  /** Rate limit of the data that a resync sends, or that a comparison reads. */
   bytesPerSecond: number;
-  /** Asked after each batch of data. The pass waits for as long as it returns true. */
+  /** Called after each batch of data. The pass waits for as long as this returns true. */
   isPaused?(): boolean;
-  /** Timeout of a catch-up without a mount that must compare all data, because {@linkcode RecentWrites} are unknown; milliseconds. */
+  /**
+   * Timeout in milliseconds for a resync of an unmounted volume that must compare all data, because the
+   * {@linkcode RecentWrites} are unknown.
+   */
   fullPassMs?: number;
-  /** Whether a pass without a mount throws {@linkcode CopiesDifferError} rather than overwrite a block. It then copies only the stamp. */
+  /**
+   * Whether a pass on an unmounted volume throws {@linkcode CopiesDifferError} instead of overwriting a block
+   * that differs. Such a pass copies only the stamp.
+   */
   onlyIfEqual?: boolean;
-  /** Amount of data in the holder's copy without its holes, for the progress; by default, its size. */
+  /**
+   * Amount of data in the primary's copy, excluding holes, for progress reports. Defaults to the copy's size.
+   */
   dataBytes?: number;
-  /** Called by a catch-up after each batch. It pauses until the result resolves. */
+  /** Called after each batch of a resync. The resync pauses until the result resolves. */
   onProgress?(progress: CatchUpProgress): unknown;
   signal: AbortSignal;
 }
 
-/** Progress of a catch-up. */
+/** Progress of a resync. */
 export interface CatchUpProgress {
-  /** Data that was sent or found equal. */
+  /** Number of bytes that were sent or found to be equal. */
   doneBytes: number;
   totalBytes: number;
-  /** Estimate of what remains to be sent. */
+  /** Estimated number of bytes that remain to be sent. */
   leftBytes: number;
 }
 
@@ -294,23 +431,38 @@ export interface CatchUpProgress {
  */
 export interface Mirror {
   /**
-   * Replaces the export by one for `request.key`. Nothing else starts an export.
-   * Throws `precondition` if the copy is mounted, or if `isContinued` and the former export has ended.
+   * Replaces the NBD export with a new one that uses `request.key`. No other method starts an export. Throws
+   * `precondition` if the copy is mounted, or if `isContinued` is set and the previous export has exited.
    */
   open(request: ExportRequest, addresses: ExportAddresses): Promise<OpenExport>;
   /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of a range that are not holes, in order. */
   listData(range: BlockRange): Promise<number[]>;
-  /** Returns the SHA-256 of each block, concatenated; nothing if all are holes. */
+  /** Returns the concatenated SHA-256 of each block, or an empty array if all blocks are holes. */
   checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array>;
-  /** Returns the copy's stamp and size. `isUninterrupted` is set if it has received a new stamp while its export stayed open. */
+  /**
+   * Returns the copy's stamp and size. `isUninterrupted` is set if the copy has received a new stamp while
+   * its export stayed open.
+   */
   inspect(): Promise<CopyReport>;
-  /** Starts or settles a dirty bitmap. Throws `precondition` unless the export is open, and has started the one to settle. */
+  /**
+   * Starts or settles a dirty bitmap; see {@linkcode TrackRequest}. Throws `precondition` if the export is
+   * not open, or has not started the bitmap that is to be settled.
+   */
   track(request: TrackRequest): Promise<void>;
-  /** Those of the last export, from its end until the copy is changed; undefined if they are unknown. */
+  /**
+   * The blocks that the last export wrote most recently. Valid from the export's close until the copy is
+   * modified, and undefined if unknown.
+   */
   recent: RecentWrites | undefined;
-  /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
+  /**
+   * Stops the export and syncs the image file. Afterwards, no write of the primary is acknowledged.
+   * Idempotent.
+   */
   close(): Promise<void>;
-  /** Returns the time since the primary's last write arrived, milliseconds; infinity if that is unknown, or the export is not open. */
+  /**
+   * Returns the time since the primary's last write arrived, in milliseconds. Returns infinity if that is
+   * unknown, or if the export is not open.
+   */
   idleMs(): Promise<number>;
   /** Returns the state of the export. After a restart of the machine it is `closed`. */
   state(): Promise<{ kind: "closed" | "open" } | { kind: "failed"; reason: string }>;
@@ -318,7 +470,7 @@ export interface Mirror {
 
 /** Another node's {@linkcode Mirror}, reached over an encrypted connection. The calls have no deadline but their `signal`. */
 export interface Peer {
-  /** Id of that copy, `[\w-]{1,64}`. */
+  /** Id of the other node's copy, `[\w-]{1,64}`. */
   id: string;
   open(request: ExportRequest, signal: AbortSignal): Promise<OpenExport & { host: string }>;
   listData(range: BlockRange, signal: AbortSignal): Promise<number[]>;
@@ -328,60 +480,81 @@ export interface Peer {
 }
 
 export interface CopyReport extends CopyAge {
-  /** Size of the whole image. */
+  /** Size of the whole image in bytes, including the trailer. */
   sizeBytes: number;
-  /** Number of blocks of any copy that its agent has hashed. It shows that a call for checksums advances, also while that waits for its turn. */
+  /**
+   * Total number of blocks that the node's agent has hashed, for all copies. A rising number shows that a
+   * request for checksums is making progress, even while it is queued.
+   */
   hashedBlocks: number;
-  /** Why its export takes no writes; absent if it does. */
+  /** Why the copy's export accepts no writes; absent if it does accept them. */
   exportFailure?: string;
 }
 
-/** The blocks of a mirror with writes that other copies may lack. Two mirrors of the same back end are equal in all others. */
+/**
+ * The blocks of a mirror that have recent writes, which other copies may lack. Two mirrors of the same back
+ * end are identical in all other blocks.
+ */
 export interface RecentWrites {
-  /** Unique name of the back end that has sent them, `[\w-]{1,64}`. */
+  /** Unique name of the back end that sent the writes, `[\w-]{1,64}`. */
   backEnd: string;
   ranges: BlockRange[];
 }
 
-/** A step of {@linkcode Holder.trackWrites}. */
+/** Request to a mirror to start or settle a dirty bitmap of recent writes. */
 export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
-  /** Unique name, `[\w-]{1,64}`. */
+  /** Unique name of the dirty bitmap, `[\w-]{1,64}`. */
   bitmap: string;
-  /** False starts the bitmap. True tells that all copies have the writes from before its start, so that it replaces the former one. */
+  /**
+   * False starts the bitmap. True settles it: all copies have the writes from before the bitmap's start, so
+   * the previous bitmap can be dropped.
+   */
   isSettled: boolean;
 }
 
-/** Request for an export. */
+/** The primary's request to a mirror to open an NBD export. */
 export interface ExportRequest {
   /** Pre-shared key for TLS, 64 hexadecimal digits. */
   key: string;
-  /** Size of the holder's copy, which the mirror's takes on. */
+  /** Size of the primary's copy in bytes. The mirror resizes its copy to match. */
   sizeBytes: number;
-  /** Whether that size includes a trailer, to which the mirror moves its stamp. */
+  /** Whether `sizeBytes` includes a trailer, to which the mirror then moves its stamp. */
   hasTrailer?: boolean;
-  /** Whether the primary relies on unflushed writes to the previous export, so that the request must fail if that export has ended. */
+  /**
+   * Whether the primary relies on unflushed writes to the previous export, so that the request must fail if
+   * that export has exited.
+   */
   isContinued: boolean;
-  /** Asks for {@linkcode OpenExport.isOneTrip}. */
+  /**
+   * Whether the primary asks for an export that makes each write durable before acknowledging it, which saves
+   * a round trip per commit.
+   */
   wantsOneTrip?: boolean;
-  /** Whether the export refuses writes, so that {@linkcode Mirror.recent} stays valid. */
+  /** Whether the export rejects writes, so that {@linkcode Mirror.recent} stays valid. */
   isReadOnly?: boolean;
 }
 
 /** Answer to an {@linkcode ExportRequest}. */
 export interface OpenExport {
-  /** Its TCP port. */
+  /** TCP port of the export. */
   port: number;
-  /** Whether each write is durable when this export answers it, and it can punch holes. */
+  /**
+   * Whether this export makes each write durable before acknowledging it, and can punch holes. A commit then
+   * takes only one round trip.
+   */
   isOneTrip?: boolean;
-  /** {@linkcode Mirror.recent} before this export began, unless it `isContinued`. */
+  /**
+   * The value of {@linkcode Mirror.recent} before this export was opened. Absent if the request had
+   * `isContinued`.
+   */
   recent?: RecentWrites;
 }
 
 /** IP addresses of an export. */
 export interface ExportAddresses {
-  /** Address on which it listens. */
+  /** Address on which the export listens. */
   host: string;
-  /** Address from which the holder connects. Packets from others are dropped. */
+  /** Address from which the primary connects. Packets from other addresses are dropped. */
   holderHost: string;
 }
 
@@ -398,14 +571,20 @@ export class PeerError extends RuntimeError {
   }
 }
 
-/** See {@linkcode PassOptions.onlyIfEqual}. */
+/**
+ * Error for a pass with {@linkcode PassOptions.onlyIfEqual} that has found a block in which the copies
+ * differ.
+ */
 export class CopiesDifferError extends PeerError {
   constructor(peerId: string) {
     super(peerId, "it differs from the copy on this node, and either copy may be damaged");
   }
 }
 
-/** The file system of a copy cannot be mounted although its data path works, so the copy may be damaged. */
+/**
+ * Error for a copy whose file system cannot be mounted although the data path works, so the copy may be
+ * damaged.
+ */
 export class FileSystemError extends RuntimeError {
   constructor(cause: unknown) {
     super(cause instanceof RuntimeError ? cause.code : "failed", reasonOf(cause), { cause });

@@ -10,20 +10,29 @@ import { removeAll } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 import { parseStat } from "../lib/processes.ts";
 
-/** The program of all daemons. */
+/** The program that all storage daemons run. */
 export const DAEMON_PROGRAM = "qemu-storage-daemon";
-/** Number that the first of {@linkcode StartOptions.inherited} has in the daemon. */
+/** File descriptor number that the first of {@linkcode StartOptions.inherited} gets in the daemon. */
 export const FIRST_INHERITED_FD = 3;
 const SOCKET_DIR = "new";
-/** Path at which a daemon without privileges creates a socket; see {@linkcode Daemon.receiveSocket}. */
+/** Path at which an unprivileged daemon creates a socket; see {@linkcode Daemon.receiveSocket}. */
 export const NEW_SOCKET = `${SOCKET_DIR}/socket`;
-/** Time that a daemon has to start or to end, milliseconds. */
+/** Timeout for a daemon to start or to exit, in milliseconds. */
 const TIMEOUT_MS = 30_000;
-/** Bounds of the pause between two looks at a daemon, milliseconds, and its share of the wait so far. */
+/**
+ * Minimum and maximum interval for polling a daemon's state, in milliseconds. Between these bounds, the
+ * interval is a fraction of the time waited so far.
+ */
 const [MIN_POLL_MS, MAX_POLL_MS, POLL_SHARE] = [5, 250, 1 / 5];
-/** Priority string of GnuTLS, which would choose ChaCha20 for a pre-shared key, although processors accelerate AES. */
+/**
+ * GnuTLS priority string that selects AES. By default, GnuTLS would choose ChaCha20 for a pre-shared key,
+ * although processors accelerate AES.
+ */
 const CIPHERS = "NORMAL:-CIPHER-ALL:+AES-128-GCM";
-/** The group ffdhe2048 of RFC 7919. Without one, a server searches for a prime at each start, while writes wait. */
+/**
+ * The Diffie-Hellman group ffdhe2048 of RFC 7919. Without a fixed group, a server searches for a prime at
+ * each start, while writes are blocked.
+ */
 const DH_PARAMETERS = `-----BEGIN DH PARAMETERS-----
 MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
 +8yTnc4kmz75fS/jY2MMddj2gbICrsRhetPfHtXV/WVhJDP1H18GbtCFY2VVPe0a
@@ -33,22 +42,27 @@ YdEIqUuyyOP7uWrat2DX9GgdT0Kj3jlN9K5W7edjcrsZCwenyO4KbXCeAvzhzffi
 ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 -----END DH PARAMETERS-----
 `;
-/** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
+/**
+ * Pattern of the trace events that QEMU's NBD server logs just before it responds with an error. The exact
+ * names depend on QEMU's version.
+ */
 const ERROR_EVENTS = "nbd_co_send_*_error";
 /**
- * Settings of glibc's allocator; thresholds in bytes. QEMU allocates an aligned buffer per request, for which glibc would get new pages
- * from the kernel each time. Its caches of small chunks are off: they keep freed buffers from merging, so that few are reused.
+ * Settings of glibc's allocator, with thresholds in bytes. QEMU allocates an aligned buffer per request, for
+ * which glibc would get new pages from the kernel each time. glibc's caches of small chunks are disabled,
+ * because they keep freed buffers from merging and thus from being reused.
  */
 const KEEP_BUFFERS = {
   MALLOC_MMAP_THRESHOLD_: String(16 << 20),
   MALLOC_TRIM_THRESHOLD_: String(32 << 20),
   GLIBC_TUNABLES: "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0",
 };
-/** Options of setpriv(1). */
+/** Options of setpriv(1) that drop all privileges. */
 const NO_PRIVILEGES = ["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"];
 /**
- * Last options of a daemon without privileges: a monitor without input writes its greeting to the file `ready`. QEMU refuses a pid file unless
- * it can enter all directories above it.
+ * Final options of an unprivileged daemon. They signal readiness through a monitor without input, which
+ * writes its greeting to the file `ready`. A pid file would not work, because QEMU refuses one unless it can
+ * enter all directories above it.
  */
 const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", "chardev=ready"];
 
@@ -65,25 +79,29 @@ interface DaemonProcess {
 /** How a daemon runs. */
 interface StartOptions {
   stopsOnError?: boolean;
-  /** User and group id, with which it has no capabilities and can create no file in its directory. By default it is root. */
+  /**
+   * User and group id as which the daemon runs, without capabilities and without permission to create files
+   * in its directory. By default, the daemon runs as root.
+   */
   user?: number;
-  /** Descriptors that it gets, from {@linkcode FIRST_INHERITED_FD} on. */
+  /** File descriptors that the daemon inherits, numbered from {@linkcode FIRST_INHERITED_FD}. */
   inherited?: readonly number[];
   signal?: AbortSignal;
 }
 
 /**
- * A process of the data path that outlives the agent. All its state is in its working directory, so any later agent finds it.
+ * A process of the data path that outlives the agent. All state is in the daemon's working directory, so any
+ * later agent can find it.
  *
- * A daemon with `stopsOnError` never answers an NBD request with an error, for which QEMU has no option: it logs the error to a pipe
- * first, and that makes the kernel stop it. If a later QEMU renames that trace event, the workload gets an I/O error, but no false
- * confirmation.
+ * A daemon with `stopsOnError` never answers an NBD request with an error. QEMU has no option for that, but
+ * it logs the error to a pipe first, and input on that pipe makes the kernel stop the process. If a later
+ * QEMU renames the trace event, the workload gets an I/O error, but never a false acknowledgement.
  */
 export class Daemon {
   readonly dir: string;
   readonly #context: DaemonContext;
   readonly #pidFile: string;
-  /** Content of that file when it was last read. It cannot change while its process runs. */
+  /** Cached content of the pid file. The content cannot change while the process runs. */
   #identity = "";
 
   constructor(context: DaemonContext, readonly name: string) {
@@ -92,12 +110,14 @@ export class Daemon {
     this.#pidFile = `${this.dir}/pid-${bootId()}`;
   }
 
-  /** Whether it was started since the machine's boot, and not removed. */
+  /** Whether the daemon was started since the machine booted, and has not been removed. */
   get wasStarted(): boolean {
     return existsSync(this.#pidFile);
   }
 
-  /** Starts the daemon, and resolves when its options have taken effect. Removes it after a failure. */
+  /**
+   * Starts the daemon, and resolves when its options have taken effect. Removes the daemon after a failure.
+   */
   start(options: readonly DaemonOption[], how: StartOptions): Promise<void> {
     return this.startProgram([
       this.#context.daemonProgram ?? DAEMON_PROGRAM,
@@ -109,7 +129,10 @@ export class Daemon {
     ], how);
   }
 
-  /** Like {@linkcode start}, for any program that writes to the file `ready` in its working directory. */
+  /**
+   * Like {@linkcode start}, but for any program that signals readiness by writing to the file `ready` in its
+   * working directory.
+   */
   async startProgram(command: readonly string[], { signal, ...how }: StartOptions = {}): Promise<void> {
     await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
     let child: ChildProcess | undefined;
@@ -138,7 +161,10 @@ export class Daemon {
     }
   }
 
-  /** Returns the process; undefined once its last thread has ended, so that it writes nothing more. */
+  /**
+   * Returns the daemon's process. Returns undefined only once the last thread has exited, so that the daemon
+   * can write nothing more.
+   */
   async process(): Promise<DaemonProcess | undefined> {
     const known = findProcess(this.#identity);
     if (known !== undefined) return known;
@@ -146,14 +172,18 @@ export class Daemon {
     return findProcess(this.#identity);
   }
 
-  /** Returns the name of the error, such as `ENOSPC`, at which the daemon has stopped; undefined if there was none. */
+  /**
+   * Returns the name of the error that has stopped the daemon, such as `ENOSPC`, or undefined if there was
+   * none.
+   */
   fault(): string | undefined {
     let fd: number | undefined;
     try {
       fd = openSync(`${this.dir}/errors`, constants.O_RDWR | constants.O_NONBLOCK);
       const buffer = new Uint8Array(512);
       const line = buffer.subarray(0, readSync(fd, buffer));
-      // Back into the pipe for the next call, because a file may need space on the full disk.
+      // Write the line back into the pipe for the next call. Storing it in a file could fail, because the
+      // disk may be full.
       writeSync(fd, line);
       return /\((E[A-Z]+)\)/.exec(new TextDecoder().decode(line))?.[1] ?? "EIO";
     } catch (error) {
@@ -163,7 +193,10 @@ export class Daemon {
     }
   }
 
-  /** Connects to a socket in the daemon's directory, whose own path may be too long for that. */
+  /**
+   * Connects to a Unix socket in the daemon's directory. Goes through /proc, because the directory's path may
+   * be too long for a socket address.
+   */
   async connect(socket: string): Promise<Deno.UnixConn> {
     const running = await this.process();
     if (running === undefined) {
@@ -173,14 +206,15 @@ export class Daemon {
   }
 
   /**
-   * Lets a daemon without privileges create {@linkcode NEW_SOCKET} during `create`, which may start it. Then moves that out of its reach,
-   * to `name`, so that it cannot lead the agent to another socket. Throws `failed` if it is no socket.
+   * Lets an unprivileged daemon create {@linkcode NEW_SOCKET} while `create` runs, which may also start the
+   * daemon. Then moves the socket to `name`, out of the daemon's reach, so that the daemon cannot redirect
+   * the agent to another socket. Throws `failed` if the file is not a socket.
    */
   async receiveSocket(name: string, create: () => Promise<unknown>): Promise<void> {
     const dir = `${this.dir}/${SOCKET_DIR}`;
     const path = `${this.dir}/${name}`;
     await Deno.mkdir(dir);
-    // Only the daemon's group can enter the directory above.
+    // World-writable is safe here, because only the daemon's group can enter the parent directory.
     await Deno.chmod(dir, 0o703);
     await create();
     await Deno.chmod(dir, 0o700);
@@ -191,7 +225,7 @@ export class Daemon {
     await Deno.remove(dir);
   }
 
-  /** Sends a signal, if the daemon runs. */
+  /** Sends a signal to the daemon, if it is running. */
   async signal(signal: Deno.Signal): Promise<void> {
     const running = await this.process();
     if (running !== undefined) signalProcess(running.pid, signal);
@@ -203,7 +237,10 @@ export class Daemon {
     await this.#until(async () => (await this.process())?.isStopped !== false);
   }
 
-  /** Kills the daemon, waits for its end, and deletes its directory. Throws `timeout` if it hangs in the kernel. */
+  /**
+   * Kills the daemon, waits for it to exit, and deletes its directory. Throws `timeout` if the process hangs
+   * in the kernel.
+   */
   async remove(): Promise<void> {
     await this.signal("SIGKILL");
     await this.#until(async () => await this.process() === undefined);
@@ -222,12 +259,15 @@ export class Daemon {
     return { "qom-type": "tls-creds-psk", id, endpoint, dir: id, priority: CIPHERS };
   }
 
-  /** Reports whether the object `id` of {@linkcode credentials} has this key. */
+  /** Returns whether {@linkcode credentials} has written this key for the QEMU object `id`. */
   async hasKey(id: string, key: string): Promise<boolean> {
     return await readIfThere(`${this.dir}/${id}/keys.psk`) === `qemu:${key}\n`;
   }
 
-  /** Lets a group read the daemon's files, and write `errors` and `ready`. All stay root's, so the agent can go on trusting their names. */
+  /**
+   * Lets a group read the daemon's files, and write `errors` and `ready`. All files remain owned by root, so
+   * the agent can still trust their paths.
+   */
   async #shareFiles(group: number): Promise<void> {
     for (const name of [".", ...await readdir(this.dir, { recursive: true })]) {
       if (name === SOCKET_DIR) continue;
@@ -247,7 +287,7 @@ export class Daemon {
       ...user === undefined ? [] : ["setpriv", `--reuid=${user}`, `--regid=${user}`, ...NO_PRIVILEGES],
       ...command,
     ];
-    // As its standard input, the pipe stays open for as long as the daemon runs.
+    // Pass the pipe as the daemon's standard input, so that it stays open for as long as the daemon runs.
     const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
     let child: ChildProcess | undefined;
     try {
@@ -257,7 +297,7 @@ export class Daemon {
           spawn(program, args, { ...settings, stdio: [errors, "ignore", "pipe", ...inherited] })
         )
       );
-      child.once("error", () => {}); // the missing pid reports it
+      child.once("error", () => {}); // a failed spawn is detected by the missing pid
       if (child.pid === undefined) throw new Error("the program cannot be run");
       if (stopsOnError) calls.stopOnInput(errors, child.pid);
       const { startedAt } = parseStat(Deno.readTextFileSync(`/proc/${child.pid}/stat`));
@@ -293,7 +333,7 @@ export class Daemon {
   }
 }
 
-/** Returns the reason for users that belongs to a result of {@linkcode Daemon.fault}. */
+/** Returns the user-facing reason for a result of {@linkcode Daemon.fault}. */
 export function faultReason(fault: string): string {
   return fault === "ENOSPC" ? "its disk is full" : `its disk fails (${fault})`;
 }
@@ -305,7 +345,9 @@ export function bootId(): string {
   return knownBootId ??= Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
 }
 
-/** Returns the process that a pid file names as `PID START_TIME`; undefined if it has ended. */
+/**
+ * Returns the process that a pid file identifies as `PID START_TIME`, or undefined if the process has exited.
+ */
 function findProcess(identity: string): DaemonProcess | undefined {
   const [pid, startedAt] = identity.split(" ");
   if (startedAt === undefined) return undefined;
@@ -314,7 +356,10 @@ function findProcess(identity: string): DaemonProcess | undefined {
   return { pid: Number(pid), isStopped: stat.state === "T" };
 }
 
-/** Returns a pause that grows with the wait. The agent has the higher priority, so on a slow machine frequent polls would starve the daemon. */
+/**
+ * Returns a polling interval that grows with the time waited. The agent has a higher priority than the
+ * daemon, so on a slow machine frequent polls would starve the daemon.
+ */
 function pollPauseMs(beganMs: number): number {
   return Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, POLL_SHARE * (performance.now() - beganMs)));
 }

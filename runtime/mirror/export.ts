@@ -26,9 +26,10 @@ import { SpaceGuard } from "./space_guard.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
 /**
- * A mirror's NBD export. Each back end of the primary gets a new daemon and key. This fences off delayed writes of an earlier back
- * end, and keeps a primary from reconnecting to a mirror that has lost unflushed writes. The daemon faces the network, so it runs as a
- * user of its own, and inherits its socket and its image from the agent.
+ * A mirror's NBD export. Each back end of the primary gets a new daemon and key. This fences off delayed
+ * writes of an earlier back end, and keeps a primary from reconnecting to a mirror that has lost unflushed
+ * writes. The daemon is exposed to the network, so it runs as a separate user, and inherits its socket and
+ * its image from the agent.
  */
 export class MirrorExport implements Mirror {
   recent: RecentWrites | undefined;
@@ -41,7 +42,7 @@ export class MirrorExport implements Mirror {
   /** File with the stamp that the copy had when its export was last closed, or had failed. */
   readonly #firstStamp: string;
   readonly #turn = new Mutex();
-  /** Whether the daemon is being replaced, so that its end is no failure. */
+  /** Whether the daemon is being replaced, so that its exit is not a failure. */
   #isOpening = false;
 
   /** `isHeld` reports whether this node has the copy mounted, or is about to. */
@@ -65,7 +66,8 @@ export class MirrorExport implements Mirror {
         throw refusal("invalid", "the key or address is invalid");
       }
       if (this.#isHeld()) throw refusal("precondition", "it is mounted");
-      // Opened before the daemon ends, so that the sync reports also a failure that only the daemon has seen.
+      // Open the image before the daemon exits, so that the sync also reports a write error that only the
+      // daemon has seen.
       using file = await Deno.open(this.#image.path);
       if (isContinued) await this.#requireOpen();
       await this.#recordFirstStamp();
@@ -73,7 +75,8 @@ export class MirrorExport implements Mirror {
       try {
         const recent = await this.#end({ wantsRecent: !isContinued });
         const isOneTrip = await this.#image.setOneTrip(wantsOneTrip);
-        // QEMU ignores a flush until it has written something itself.
+        // Sync the image here, because the new QEMU process ignores a flush until it has written something
+        // itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
         if (isReadOnly) this.recent = recent;
@@ -131,7 +134,7 @@ export class MirrorExport implements Mirror {
     });
   }
 
-  /** Ends the export without a sync. */
+  /** Stops the export without syncing the image. */
   abort(): Promise<void> {
     return this.#turn.runExclusive(async () => {
       await this.#end({ wantsRecent: false });
@@ -142,7 +145,7 @@ export class MirrorExport implements Mirror {
   async idleMs(): Promise<number> {
     if ((await this.state()).kind !== "open") return Infinity;
     const mtime = (await Deno.stat(this.#image.path).catch(ignoreMissing))?.mtime;
-    // A clock that was set back must not make an old write look recent.
+    // Use the absolute difference, so that an old write does not look recent after the clock was set back.
     return mtime ? Math.abs(Date.now() - mtime.getTime()) : Infinity;
   }
 
@@ -155,7 +158,10 @@ export class MirrorExport implements Mirror {
     return isRunning ? { kind: "open" } : { kind: "failed", reason: "its storage daemon has exited" };
   }
 
-  /** Ends the daemon, and clears {@linkcode recent}. Returns the recent writes if they are wanted and known. */
+  /**
+   * Stops the export's daemon, and clears {@linkcode recent}. Returns the recent writes if `wantsRecent` is
+   * set and they are known.
+   */
   async #end({ wantsRecent }: { wantsRecent: boolean }): Promise<RecentWrites | undefined> {
     const recent = wantsRecent ? this.recent ?? await this.#bitmaps.finish(this.#image) : undefined;
     this.recent = undefined;
@@ -173,7 +179,8 @@ export class MirrorExport implements Mirror {
     if (socket === undefined) {
       throw refusal("exhausted", `the ports ${MIRROR_PORTS.first} to ${MIRROR_PORTS.last} are in use`);
     }
-    // No container has this id, no other export has the port, and systemd leaves the range unused.
+    // Derive the daemon's user id from the port. No container has this id, no other export has the port, and
+    // systemd leaves the range unused.
     const user = LAST_HOST_ID + socket.port;
     const [socketFd, imageFd] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
     await using image = await open(this.#image.path);
@@ -185,7 +192,8 @@ export class MirrorExport implements Mirror {
         ...EXPORT_MONITOR,
         ["object", await this.#daemon.credentials("tls", { key, endpoint: "server" })],
         ["blockdev", { ...this.#image.blockdev, filename: `/proc/self/fd/${imageFd}` }],
-        // One connection at a time, so that the writes of a broken one cannot follow those of its successor.
+        // Allow one connection at a time, so that the writes of a broken connection cannot arrive after the
+        // writes of the next one.
         ["nbd-server", {
           addr: { type: "fd", str: String(socketFd) },
           "tls-creds": "tls",

@@ -14,7 +14,10 @@ const OPTIONS = {
 } as const;
 /** Operations of classic BPF; see Documentation/networking/filter.rst of Linux. */
 const [LOAD_WORD, LOAD_BYTE, SHIFT_RIGHT, JUMP_IF_EQUAL, RETURN] = [0x20, 0x30, 0x74, 0x15, 0x06];
-/** Offset at which a filter finds the IP header (SKF_NET_OFF), and those of the source address in it. */
+/**
+ * Offset at which a socket filter finds the IP header (SKF_NET_OFF), and the offsets of the source address in
+ * the IPv4 and IPv6 headers.
+ */
 const [IP_HEADER, IPV4_SOURCE, IPV6_SOURCE] = [-0x100000, 12, 8];
 
 /** A listening TCP socket. Disposal closes this process's descriptor. */
@@ -24,11 +27,12 @@ export interface ExportSocket extends Disposable {
 }
 
 /**
- * Creates the sockets of exports. The kernel drops all packets to them except the holder's, so that nobody else reaches QEMU's parser, or
- * occupies the export's only connection. Unlike a firewall's rule, the filter lasts exactly as long as the socket.
+ * Creates the listening sockets of exports. A socket filter drops all packets except the primary's, so that
+ * nobody else reaches QEMU's parser, or occupies the export's only connection. Unlike a firewall rule, the
+ * filter lasts exactly as long as the socket.
  */
 export class ExportSockets {
-  /** Listens on a random free one of the ports; undefined if none is free. Throws `failed`. */
+  /** Listens on a random free port from `ports`. Returns undefined if none is free. Throws `failed`. */
   listen(addresses: ExportAddresses, ports: readonly number[]): ExportSocket | undefined {
     const start = randomInt(ports.length);
     for (const port of [...ports.slice(start), ...ports.slice(0, start)]) {
@@ -48,7 +52,7 @@ export class ExportSockets {
       if (setsockopt(fd, level, name, value, value.byteLength) < 0) throw this.#failure(option);
     };
     set("SO_REUSEADDR");
-    // QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two answers by 40 ms.
+    // QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two responses by 40 ms.
     set("TCP_NODELAY");
     set("SO_ATTACH_FILTER", filterProgram(sourceFilter(this.#bytesOf(holderHost))));
     set("SO_LOCK_FILTER");
@@ -99,7 +103,10 @@ function sourceFilter(source: Uint8Array): Instruction[] {
   ];
 }
 
-/** Encodes a `struct sock_fprog`. The instructions follow it in the same buffer, so that they live as long as the pointer to them. */
+/**
+ * Encodes a `struct sock_fprog`. The instructions follow the struct in the same buffer, so that they live as
+ * long as the pointer to them.
+ */
 function filterProgram(instructions: Instruction[]): BigUint64Array<ArrayBuffer> {
   const buffer = new ArrayBuffer(16 + 8 * instructions.length);
   const code = new Uint32Array(buffer, 16);
