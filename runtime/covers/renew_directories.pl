@@ -1,6 +1,7 @@
-# Usage: TREE RSYNC-OPTION…, with paths of directories on standard input, each ended by NUL, the deepest first.
-# Replaces each directory by a new one with the same entries, so that whoever is still inside it can neither read nor write.
-# The entries gather in TREE.new, and the link TREE.old says whose they are. A failure, or the run after a crash, moves them back.
+# Usage: TREE RSYNC-OPTION…, with NUL-terminated paths of directories on standard input, deepest first.
+# Replaces each directory with a new one that has the same entries, so that a process that is still inside
+# can neither read nor write. The entries are moved to TREE.new, and the link TREE.old names the directory
+# that they came from. After a failure, or in the next run after a crash, they are moved back.
 use strict;
 
 my ($tree, @options) = @ARGV;
