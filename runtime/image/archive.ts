@@ -31,7 +31,7 @@ export async function* readArchive(
     : startsWith(first, [0x28, 0xb5, 0x2f, 0xfd])
     ? [createZstdDecompress(), tar]
     : [tar];
-  // A failure reaches the loop below as an error of the tar stream.
+  // The rejection can be ignored here, because the loop below gets the same error from the tar stream.
   const flow = pipeline([bytes, ...stages] as unknown as [Readable, NodeJS.WritableStream], { signal })
     .catch(() => undefined);
   let entries = 0;

@@ -4,7 +4,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 import { boundedText } from "./body.ts";
 
-/** Timeout of a credential helper, milliseconds. */
+/** Timeout for a Docker credential helper, in milliseconds. */
 const HELPER_TIMEOUT_MS = 10_000;
 const MAX_HELPER_ANSWER_BYTES = 64 << 10;
 const MAX_CONFIG_FILE_BYTES = 1 << 20;
@@ -205,11 +205,14 @@ const DEFAULT_LIFETIME_MS = 60_000;
 /** Safety margin, in milliseconds. A token is replaced this long before it expires, so that it does not expire in flight. */
 const EXPIRY_MARGIN_MS = 10_000;
 
-/** Value of an `Authorization` header, and its expiry. */
+/** The value of an `Authorization` header, and the time at which that value expires. */
 export interface Authorization {
   value: string;
   expiresAtMs: number;
-  /** What the value was obtained with: a password that it contains, credentials that a token server accepted, or none. */
+  /**
+   * How the header authenticates: "password" contains the password itself, "token" is a token that was issued
+   * for credentials, and "anonymous" is a token that was issued without credentials.
+   */
   kind: "password" | "token" | "anonymous";
 }
 
@@ -246,7 +249,8 @@ export async function answerChallenge(
     return { value, expiresAtMs: Infinity, kind: "password" };
   }
   const { realm, service } = challenge.parameters;
-  // A login needs no scope. The one in its challenge can be an example for a repository that does not exist.
+  // A login requests no scope. The scope in the registry's challenge may be just an example that names a
+  // nonexistent repository.
   const scope = context.repository === ""
     ? ""
     : challenge.parameters.scope || `repository:${context.repository}:pull`;

@@ -12,14 +12,16 @@ import { exists } from "../lib/files.ts";
 import { ingestFile, keepIfIntact } from "./content_files.ts";
 import type { Wait } from "./retry.ts";
 
-/** Size of each write to containerd's content store, bytes; containerd accepts messages up to 16 MiB. */
+/**
+ * Size of each write to containerd's content store, in bytes. containerd accepts messages of up to 16 MiB.
+ */
 const WRITE_BYTES = 1 << 20;
 /**
  * Minimum size in bytes for writing a blob directly to containerd's ingest file. Smaller blobs are written through containerd's
  * API.
  */
 const MIN_FILE_BYTES = 1 << 20;
-/** Delay between retries while another client writes the same blob, milliseconds. */
+/** Delay between retries while another client writes the same blob, in milliseconds. */
 const LOCKED_RETRY_MS = 500;
 /** Maximum number of retries while another client writes the same blob. */
 const MAX_LOCKED_RETRIES = 600;
@@ -34,7 +36,7 @@ export interface IngestOptions {
   leaseId: string;
   /** Key of the ingest. containerd permits only one writer per key at a time. */
   ref: string;
-  /** Expected size, bytes. */
+  /** Expected size of the blob, in bytes. */
   size: number;
   /** Expected digest, verified by containerd; absent if it is not known in advance. */
   digest?: string;
@@ -59,7 +61,8 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
   if (digest === undefined) return await ingestUnknown(options);
   const result = await ingestKnown({ ...options, digest });
   if (!result.existed || await keepIfIntact(client, digest, signal)) return result;
-  // containerd accepts the data of a blob in its records only if it is not told the digest.
+  // The blob is registered in containerd, but its file is damaged or missing. containerd accepts the data for
+  // a registered blob only if the write does not declare the digest.
   const written = await ingestUnknown({
     ...options,
     digest: undefined,
@@ -87,7 +90,7 @@ async function ingestKnown(
         await options.wait(LOCKED_RETRY_MS, options.signal);
         continue;
       }
-      // An ingest of another client must not be aborted.
+      // If the blob is locked, the unfinished upload belongs to another client and must not be aborted.
       if (!isLocked(error)) await abandon(options.client, options.ref, error);
       throw error;
     }
@@ -106,7 +109,8 @@ async function ingestUnknown(options: IngestOptions): Promise<{ digest: string; 
       hash.update(chunk);
       yield chunk;
     }
-    // The commit that follows keeps an existing file.
+    // Remove a damaged file of this blob now, because the commit that follows would not replace an existing
+    // file.
     await keepIfIntact(options.client, digest(), options.signal);
   };
   try {
@@ -364,7 +368,7 @@ function isLocked(error: unknown): boolean {
   return false;
 }
 
-/** Number of written bytes after which a flush starts. */
+/** Number of bytes to write before the next background flush starts. */
 const FLUSH_BYTES = 8 << 20;
 
 /**

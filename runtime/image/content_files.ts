@@ -6,8 +6,9 @@ import { ignoreMissing, syncDirectory } from "../lib/files.ts";
 const READ_BYTES = 1 << 20;
 
 /**
- * Checks the file of a blob against its digest, and removes it if they differ, so that the blob can be written again. Returns false if
- * there is no file afterwards, and true if it is intact or containerd's directory is not accessible.
+ * Verifies a blob's file against the digest, and deletes the file if it is corrupt, so that the blob can be
+ * written again. Returns false if the file is missing or was deleted. Returns true if it is intact, or if
+ * containerd's directory is not accessible.
  */
 export async function keepIfIntact(
   client: ContainerdClient,
@@ -31,15 +32,19 @@ export async function keepIfIntact(
   return false;
 }
 
-/** Syncs the names of all blobs to the disk. containerd 1.6 syncs the content of a blob, but not the rename that commits it. */
+/**
+ * Syncs the blob directory to disk. containerd 1.6 syncs the content of a blob, but not the rename that
+ * commits the blob.
+ */
 export async function syncBlobNames(client: ContainerdClient, signal?: AbortSignal): Promise<void> {
   const root = await visibleRoot(client, signal);
   if (root !== undefined) await syncDirectory(`${root}/blobs/sha256`).catch(ignoreMissing);
 }
 
 /**
- * Removes unfinished downloads whose key was lost in a power failure, because containerd can never find them again. It writes the key
- * before it creates the data file, so no running download is affected.
+ * Removes unfinished downloads whose key file was lost in a power failure, because containerd can never find
+ * them again. Running downloads are not affected, because containerd writes the key before it creates the
+ * data file.
  */
 export async function removeNamelessIngests(client: ContainerdClient, signal?: AbortSignal): Promise<void> {
   const root = await visibleRoot(client, signal);
@@ -79,7 +84,8 @@ export async function ingestFile(client: ContainerdClient, key: string): Promise
   try {
     for await (const { name } of Deno.readDir(`${root}/ingest`)) {
       const dir = `${root}/ingest/${name}`;
-      // The file contains NAMESPACE/NUMBER/KEY. Reading it fails if the ingest ends in the meantime.
+      // The `ref` file contains NAMESPACE/NUMBER/KEY. Reading fails if the ingest has finished in the
+      // meantime.
       const [namespace, , ...rest] = (await Deno.readTextFile(`${dir}/ref`).catch(() => "")).split("/");
       if (namespace === client.namespace && rest.join("/") === key) return `${dir}/data`;
     }

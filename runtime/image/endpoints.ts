@@ -6,7 +6,7 @@ import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
 /** A registry or one of its mirrors, as an endpoint of the `/v2/` API. */
 export interface Endpoint {
-  /** URL without a trailing slash. */
+  /** Base URL of the registry or mirror, without a trailing slash. */
   baseUrl: string;
   /** Host whose credentials are used: the registry of the reference, or the mirror. */
   credentialsHost: string;
@@ -58,8 +58,9 @@ export function endpointsOf(reference: Reference, options: EndpointOptions): End
 }
 
 /**
- * Returns the URL of an endpoint's repositories, with a trailing slash. A mirror's URL can contain the path `/v2/` and a prefix of the
- * repositories. Caches such as those of Harbor and Amazon ECR have one for each registry.
+ * Returns the URL below which an endpoint serves repositories, with a trailing slash. A mirror's URL may
+ * already contain `/v2/` and a repository prefix, because pull-through caches such as Harbor and Amazon ECR
+ * use one prefix per upstream registry.
  */
 export function repositoriesUrl({ baseUrl }: Endpoint): string {
   return /^\/v2(?:\/|$)/.test(new URL(baseUrl).pathname) ? `${baseUrl}/` : `${baseUrl}/v2/`;
@@ -105,9 +106,9 @@ export function requireAllowedTarget(
 }
 
 /**
- * Throws `precondition` if a server with public addresses refers to one with a private address, which `insecureRegistries` does not
- * list. Whoever runs a registry could otherwise send requests into the networks of the nodes. Options as for
- * {@linkcode requireAllowedTarget}; `addressesOf` is replaced in tests.
+ * Throws `precondition` if a public server refers the client to a private address that `insecureRegistries`
+ * does not list. Otherwise the operator of a registry could send requests into the nodes' networks. The
+ * options are those of {@linkcode requireAllowedTarget}; tests replace `addressesOf`.
  */
 export async function requirePublicTarget(
   from: URL,
@@ -128,7 +129,10 @@ export async function requirePublicTarget(
   );
 }
 
-/** Returns the addresses of a host. A name has none if only an HTTP proxy can resolve it, or if the request will fail too. */
+/**
+ * Returns the IP addresses of a host, or none if the lookup fails. In that case, either only an HTTP proxy
+ * can resolve the name, or the request will fail anyway.
+ */
 async function resolve(hostname: string): Promise<string[]> {
   return (await lookup(hostname, { all: true }).catch(() => [])).map(({ address }) => address);
 }

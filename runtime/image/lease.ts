@@ -7,7 +7,7 @@ import { untilDone } from "../containerd/retries.ts";
  * leases by this label and deletes them. The value is not empty, because containerd drops labels without a value.
  */
 const LEASE_LABEL = "hypercore.engine/image";
-/** Expiry of a lease that was not released, milliseconds. */
+/** Time after which containerd deletes a lease that was never released, in milliseconds. */
 const LEASE_LIFETIME_MS = 24 * 60 * 60 * 1000;
 
 /**

@@ -42,11 +42,15 @@ export interface LoadOptions {
   name?: string;
   signal?: AbortSignal;
   /**
-   * Set if the sender must not get at the images of others by naming their digests: the diff ids of the layers that it has already, by the
-   * digests of their blobs. The archive must then contain all else, and only the manifest for this platform is kept of an index.
+   * Set if the sender is untrusted, and must not gain access to other users' images by naming their digests.
+   * Maps blob digest to diff id for the layers that the sender already has access to. The archive must
+   * contain all other blobs, and an index is reduced to the manifest for this platform.
    */
   knownLayers?: ReadonlyMap<string, string>;
-  /** Called before a name is given to an image. The name keeps that image even if a later one of the archive fails. */
+  /**
+   * Called before an image is registered under a name. That registration remains even if a later image in the
+   * archive fails to load.
+   */
   onName?: (image: { name: string; digest: string }) => void;
 }
 
@@ -164,7 +168,8 @@ class Load {
     };
     const selected = await selectImage(top, { image, host, source });
     if (knownLayers !== undefined && selected.indexes.length > 0) {
-      // A node of another platform would follow entries that were not checked.
+      // Register only the selected manifest instead of the index, because a node on another platform would
+      // follow index entries that were not checked.
       return await this.#register(selected.manifest, { image, onName, knownLayers });
     }
     const { parsed } = selected.manifest;
@@ -246,7 +251,7 @@ class Load {
   }
 
   async #document({ digest, mediaType }: Descriptor, image: string): Promise<Document> {
-    // The path can be a link to any file.
+    // The archive's entry for this digest may be a link to any other file, so the content is verified below.
     const bytes = await this.#readPath(`blobs/sha256/${digest.slice(7)}`, MAX_MANIFEST_BYTES);
     if (digestOf(bytes) !== digest) throw refusal(`the file for ${digest} has digest ${digestOf(bytes)}`);
     return { bytes, digest, mediaType: manifestType(bytes, mediaType, image) };
@@ -333,7 +338,9 @@ export interface ArchivedName {
   tag?: string;
 }
 
-/** Returns the image name in an entry of an OCI layout's `index.json`; undefined if the entry has none. */
+/**
+ * Returns the image name from an entry of an OCI layout's `index.json`, or undefined if the entry has none.
+ */
 function archivedName({ annotations = {} }: Descriptor): ArchivedName | undefined {
   const reference = annotations["io.containerd.image.name"];
   if (reference) return { references: [reference] };

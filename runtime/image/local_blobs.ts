@@ -13,7 +13,7 @@ const READ_BYTES = 1 << 20;
 
 /** An open blob. Disposal closes it. */
 export interface OpenBlob extends Disposable {
-  /** Size, bytes; absent for an unfinished download. */
+  /** Size of the blob in bytes; absent for an unfinished download. */
   sizeBytes?: number;
   /** Yields the data from the offset that was passed to {@linkcode LocalBlobs.open}. Ends early if the blob's download fails. */
   data(): AsyncIterable<Uint8Array>;
@@ -104,7 +104,7 @@ export class LocalBlobs {
 
   async #contentRoot(): Promise<string> {
     const root = await (this.#root ??= contentRoot(this.#client).catch((error) => {
-      this.#root = undefined; // containerd may be restarting
+      this.#root = undefined; // containerd may be restarting, so do not cache the failure
       throw error;
     }));
     if (root === undefined) {

@@ -3,9 +3,12 @@ import { RuntimeError } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
 import type { ImageHealthcheck } from "./types.ts";
 
-/** Maximum size of a manifest or index, bytes, as the OCI distribution spec recommends. Beyond the limit, the pull fails. */
+/**
+ * Maximum size of a manifest or index in bytes, as the OCI distribution spec recommends. A larger one makes
+ * the pull fail.
+ */
 export const MAX_MANIFEST_BYTES = 4 << 20;
-/** Maximum size of an image configuration, bytes. */
+/** Maximum size of an image configuration, in bytes. */
 export const MAX_CONFIG_BYTES = 8 << 20;
 /** Maximum number of layers of an image, as in Docker. Beyond the limit, the pull fails. */
 export const MAX_LAYERS = 127;
@@ -231,7 +234,10 @@ function healthcheck(config: Record<string, unknown>, what: string): ImageHealth
   };
 }
 
-/** Leaves out the `urls` of non-distributable layers, because whoever can push a manifest chooses them. */
+/**
+ * Parses a content descriptor. Drops the `urls` of non-distributable layers, because anyone who can push a
+ * manifest controls these URLs.
+ */
 function descriptor(value: unknown, what: string): Descriptor {
   if (typeof value !== "object" || value === null) return bad(what, "a descriptor is not an object");
   const { mediaType = "", digest, size, platform, annotations, artifactType } = value as Record<

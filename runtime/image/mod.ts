@@ -55,7 +55,10 @@ export { isInRepository, parseReference, parseRegistry, type Reference, reposito
 export { StallGuard } from "./retry.ts";
 export type * from "./types.ts";
 
-/** Time for a registry to resolve a tag, milliseconds. Less than other changes wait for the lock of an application. */
+/**
+ * Timeout for resolving a tag at a registry, in milliseconds. The caller holds an application's lock
+ * meanwhile, so this is shorter than the time for which other changes wait for that lock.
+ */
 const RESOLVE_MS = 8_000;
 
 export interface ImageStoreOptions {
@@ -90,7 +93,7 @@ export interface PullOptions {
 }
 
 export interface EnsureOptions extends PullOptions {
-  /** Digest of the index or manifest to use; by default, the one that the name refers to. */
+  /** Digest of the index or manifest to use. By default, the digest that the image's name refers to. */
   digest?: string;
   signatures?: readonly SignatureRule[];
 }
@@ -100,7 +103,10 @@ export class ImageStore implements AsyncDisposable {
   readonly #options: ImageStoreOptions;
   readonly #context: PullContext;
   readonly #recent = new RecentImages<UnpackedImage>();
-  /** When {@linkcode ensure} has last returned each digest since the last call of {@linkcode noteUse}, milliseconds since the epoch. */
+  /**
+   * For each image digest, when {@linkcode ensure} last returned it, in milliseconds since the epoch.
+   * {@linkcode noteUse} persists and clears these entries.
+   */
   readonly #used = new Map<string, number>();
   readonly #flights = new SingleFlight<void, PullProgress>();
   /** Blobs that this node can send to other nodes. */
@@ -138,7 +144,10 @@ export class ImageStore implements AsyncDisposable {
     this.#context.members = members;
   }
 
-  /** Sets the function behind {@linkcode reclaim}, because only the cluster knows which images are needed. */
+  /**
+   * Sets the function that {@linkcode reclaim} calls to free disk space. The function is injected because
+   * only the cluster knows which images are still needed.
+   */
   whenFull(reclaim: Reclaim): void {
     this.#context.reclaim = reclaim;
   }
@@ -215,7 +224,10 @@ export class ImageStore implements AsyncDisposable {
     return { ...await this.#pullVersion(reference, digest, options), name };
   }
 
-  /** Throws like {@linkcode ensure} if this node can get no variant of an image for its platform. Downloads no layer. */
+  /**
+   * Checks that an image is available for this node's platform, without downloading any layer. Otherwise
+   * throws like {@linkcode ensure}.
+   */
   async checkPlatform(text: string, options: { digest?: string; signal: AbortSignal }): Promise<void> {
     const reference = parseReference(text);
     const { digest = reference.digest, signal } = options;
@@ -226,7 +238,10 @@ export class ImageStore implements AsyncDisposable {
     await checkPlatform(this.#context, { ...reference, digest }, signal);
   }
 
-  /** Returns the digest that a reference has in its registry. Throws `unavailable` if that does not answer in time. */
+  /**
+   * Returns the digest to which the registry resolves an image reference. Throws `unavailable` if the
+   * registry does not respond in time.
+   */
   async resolve(text: string, signal?: AbortSignal): Promise<string> {
     const reference = parseReference(text);
     using deadline = new AbortScope([signal], { timeoutMs: RESOLVE_MS, ignoresStalls: true });
@@ -272,7 +287,10 @@ export class ImageStore implements AsyncDisposable {
     return await Promise.all(names.map((name) => this.get(name, options.signal)));
   }
 
-  /** Returns the digests that a version of an image has for this node's platform. Fetches it and throws like {@linkcode ensure}. */
+  /**
+   * Returns the digests of an image's manifest and config for this node's platform. Pulls the image if
+   * necessary, and throws like {@linkcode ensure}.
+   */
   async variant(
     text: string,
     options: { digest: string; signal: AbortSignal },
@@ -288,7 +306,10 @@ export class ImageStore implements AsyncDisposable {
     throw new RuntimeError("not-found", `Cannot read image "${text}": it was removed meanwhile`);
   }
 
-  /** Yields an image as an archive for {@linkcode load}, from this node and others; see `saveImage`. */
+  /**
+   * Streams an image as an archive that {@linkcode load} accepts, with blobs from this node and other nodes.
+   * See `saveImage`.
+   */
   save(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array> {
     return saveImage({ blobs: this.blobs, members: this.#context.members }, { digest, ...options });
   }
@@ -305,7 +326,10 @@ export class ImageStore implements AsyncDisposable {
     return [...present];
   }
 
-  /** Returns the diff ids of the layers of those of these images that this node has, by the digests of their blobs. */
+  /**
+   * Returns a map from blob digest to diff id for all layers of the named images. Images that this node lacks
+   * are skipped.
+   */
   async layersOf(names: readonly string[], signal?: AbortSignal): Promise<Map<string, string>> {
     const layers = new Map<string, string>();
     for (const name of names) {
@@ -355,7 +379,10 @@ export class ImageStore implements AsyncDisposable {
     return removeUnusedImages(this.#options.client, { ...options, used: this.#used });
   }
 
-  /** Stores that these images are in use, and those that {@linkcode ensure} has returned. Call it regularly. */
+  /**
+   * Updates the stored time of last use for the images that `isNeeded` selects, and for the images that
+   * {@linkcode ensure} has returned since the previous call. Call this regularly.
+   */
   async noteUse(isNeeded: (image: StoredImage) => boolean, signal?: AbortSignal): Promise<void> {
     const noted = new Map(this.#used);
     const isUsed = (image: StoredImage) => noted.has(image.digest) || isNeeded(image);
