@@ -22,7 +22,10 @@ export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "prote
 type Verb = "suspend" | "resume" | "restart";
 type Call = OnBehalf & { signal: AbortSignal };
 
-/** Stops and starts the replicas of services in place, without a revision. See docs/explanations/applications.md. */
+/**
+ * Stops and starts the replicas of services in place, without creating a new revision. See
+ * docs/explanations/applications.md.
+ */
 export class Suspensions {
   readonly #options: SuspensionsOptions;
 
@@ -31,8 +34,9 @@ export class Suspensions {
   }
 
   /**
-   * Stops services, or all if `services` is empty, each before those that it depends on. Yields the progress and the outcome. Throws
-   * before it stops anything if a replica could start or run nevertheless: during a rollout, or on an unreachable node.
+   * Stops the named services, or all if `services` is empty. Each service stops before its dependencies.
+   * Yields the progress and the outcome. Throws before stopping anything if a replica could keep running or
+   * start anyway, which is the case during a rollout or on an unreachable node.
    */
   async *stop(
     name: string,
@@ -53,7 +57,8 @@ export class Suspensions {
     const all = store.revision(name, revision)?.services.map(({ service }) => service!);
     if (all === undefined) throw notReceived(action, revision);
     for (const service of services) findService(all, service, action);
-    // Replicas of other revisions can run too, as after a failed rollout.
+    // Include the replicas of all revisions, because several can be running, for example after a failed
+    // rollout.
     const instances = core.replicas(name).filter((instance) =>
       !hasEnded(instance.workload) && !["stopped", "stopping"].includes(instance.workload.status) &&
       (services.length === 0 || services.includes(replicaOf(instance).service))
@@ -78,8 +83,9 @@ export class Suspensions {
   }
 
   /**
-   * Starts the stopped replicas that `revision` has of these services and their dependencies, each once its `depends_on` is met. Yields
-   * the progress. Ends early if the revision's rollout fails, and throws `precondition` if a dependency does not get ready.
+   * Starts the stopped replicas of these services and of their dependencies in `revision`, each once its
+   * `depends_on` conditions are met. Yields the progress. Returns early if the revision's rollout fails, and
+   * throws `precondition` if a dependency does not become ready.
    */
   async *start(
     name: string,
@@ -111,7 +117,10 @@ export class Suspensions {
     }
   }
 
-  /** Returns false if the revision's rollout has failed meanwhile. */
+  /**
+   * Waits until a dependency meets its condition. Returns false if the revision's rollout fails in the
+   * meantime.
+   */
   async #awaitDependency(
     name: string,
     { revision, dependency: { service, condition }, signal }: Call & {
@@ -129,7 +138,7 @@ export class Suspensions {
       if (unmet === undefined) return true;
       if (outcome?.problem !== undefined) return false;
       const { status, health } = observed.instances.get(unmet)?.workload ?? {};
-      // A rollout has limits of its own.
+      // Give up only after the rollout has finished, because a running rollout enforces its own time limits.
       if (
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
       ) {
@@ -141,7 +150,10 @@ export class Suspensions {
     }
   }
 
-  /** Lets the node of a replica stop, start or restart its process, and fetches the resulting state. Throws the errors of that node. */
+  /**
+   * Tells a replica's node to stop, start or restart the replica's process, and fetches that node's new
+   * state. Errors from the node are rethrown.
+   */
   async control(
     instance: ListedInstance,
     { verb, graceMs, by, signal }: Call & { verb: Verb; graceMs?: number },

@@ -16,7 +16,7 @@ export class CronTimes {
   /** Cached result of {@linkcode next}, which takes about a millisecond to calculate. */
   #known: { afterMs: number; nextMs: number | undefined } | undefined;
 
-  /** Throws `invalid` if the expression or the time zone is malformed. */
+  /** Throws `invalid` if the cron expression or the time zone is malformed. */
   constructor(readonly expression: string, readonly timeZone: string) {
     const text = expression.trim().replace(/\s+/g, " ");
     if (text.length > MAX_LENGTH || text.includes("?") || !(FIELDS.test(text) || ALIAS.test(text))) {

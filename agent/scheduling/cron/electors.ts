@@ -17,7 +17,7 @@ import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
  * overlap if two nodes disagree about one elector.
  */
 export const MAX_ELECTORS = 8;
-/** Timeout of a request for a vote, milliseconds. */
+/** Timeout of a request for a vote, in milliseconds. */
 const VOTE_MS = 5_000;
 /**
  * Maximum result of {@linkcode Electors.rank}. A node with this rank never starts a run: when its turn comes, the run already
@@ -31,12 +31,15 @@ export interface ElectorsOptions {
   core: Pick<ClusterCore, "nodes" | "electorate" | "hasMajority" | "headcount">;
   network: Pick<PeerNetwork, "client">;
   runVotes: Pick<RunVotes, "vote">;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
   log: Pick<Log, "debug">;
 }
 
-/** Ensures by a majority vote that only one node decides about each scheduled run. Only agents vote, not other members. */
+/**
+ * Uses a majority vote to ensure that only one node starts or skips each scheduled run. Only Hypercore agents
+ * vote, not other gossip members.
+ */
 export class Electors {
   readonly #options: ElectorsOptions;
 
@@ -50,7 +53,8 @@ export class Electors {
    */
   rank(scheduleId: string): number {
     const live = this.#options.core.nodes().filter((node) => node.life === "live" && isAgent(node));
-    // A node that is being removed could stop between its decision and the start.
+    // Rank a node that is being removed last, because it could shut down between claiming a run and starting
+    // it.
     if (live.some((node) => node.isSelf && isBeingRemoved(node))) return MAX_RANK;
     const ranking = new Rendezvous(live.filter((node) => !isBeingRemoved(node)).map(({ id }) => id));
     return ranking.position(keyOf(scheduleId), this.#options.nodeId, { most: MAX_RANK });
@@ -64,8 +68,9 @@ export class Electors {
   }
 
   /**
-   * Asks the electors whether this node may decide about the runs of a schedule up to a due time. Returns undefined if a quorum
-   * agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if `quorum` is "any".
+   * Asks the electors whether this node may handle a schedule's runs up to `dueMs`. Returns undefined if a
+   * quorum agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if
+   * `quorum` is "any".
    */
   async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
     const { config, core } = this.#options;
@@ -73,7 +78,8 @@ export class Electors {
     const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
     const ask = async (id: string) => live.has(id) ? await this.#ask(id, { scheduleId, dueMs }) : undefined;
     const answers: (VoteAnswer | undefined)[] = [];
-    // All nodes ask in this order, so that the first elector breaks the tie between nodes that ask at the same time.
+    // All nodes ask the electors in the same order, so that the first elector breaks the tie between nodes
+    // that ask at the same time.
     while (answers.length < electors.length && answers.at(-1)?.objection !== "") {
       const answer = await ask(electors[answers.length]);
       if (answer?.taken) return answer.objection;
@@ -115,14 +121,16 @@ function keyOf(scheduleId: string): string {
 }
 
 /**
- * Maximum tolerated clock skew, milliseconds. An elector rejects a vote request if, by its own clock, the run is not due within
- * this time.
+ * Maximum tolerated clock skew, in milliseconds. An elector rejects a vote request if, by its own clock, the
+ * run is not due within this time.
  */
 export const MAX_CLOCK_AHEAD_MS = 30_000;
-/** Maximum number of schedules with a stored vote. Beyond it, the vote with the oldest due time is evicted. */
+/**
+ * Maximum number of schedules with a stored vote. Beyond this, the vote with the oldest due time is dropped.
+ */
 export const MAX_VOTES = 1_024;
 
-/** Vote that allows one node to decide about the runs of a schedule up to a due time. */
+/** A vote that allows the node `nodeId` to start or skip a schedule's runs up to the due time `dueMs`. */
 interface Vote {
   dueMs: number;
   nodeId: string;
@@ -141,7 +149,10 @@ export type VoteAnswer = Pick<RunVoteResponse, "objection" | "taken">;
 export class RunVotes {
   readonly #path: string;
   readonly #votes: Map<string, Vote>;
-  /** Latest due time for which a lost vote may exist. */
+  /**
+   * If the vote file was damaged, the latest due time on which this node may have voted. The node abstains
+   * from runs up to this time.
+   */
   readonly #lostUntilMs: number;
   readonly #writes = new SharedRuns(() => writeAtomically(this.#path, JSON.stringify([...this.#votes])));
 
@@ -179,7 +190,8 @@ export class RunVotes {
       return { objection: "a node has lost its record of which runs were started", taken: false };
     }
     const latest = this.#votes.get(scheduleId);
-    // A vote for a time that is still ahead was given while this node's clock was ahead. It would block all runs until then.
+    // Ignore a stored vote whose due time is still in the future. It was cast while this node's clock was
+    // ahead, and would block all runs until that time.
     const given = latest !== undefined && latest.dueMs > nowMs + MAX_CLOCK_AHEAD_MS ? undefined : latest;
     if (given !== undefined && given.dueMs > dueMs) {
       return { objection: "a later run has already been assigned", taken: true };

@@ -1,7 +1,7 @@
 /**
- * Scheduled jobs: when one is due, and which node starts it.
- * A schedule is a record (schedule_records.ts). Every node checks it (scheduler.ts), and a majority votes for the one node that
- * starts a run (electors.ts).
+ * Scheduled jobs: decides when a job is due, and which node starts it. A schedule is a record
+ * (schedule_records.ts). Every node checks the schedules (scheduler.ts), and a majority vote picks the one
+ * node that starts a run (electors.ts).
  */
 
 import { fromBinary } from "@bufbuild/protobuf";
@@ -24,7 +24,9 @@ import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
 
 const VOTE_FILE = "run-votes.json";
 
-/** Reads this node's votes from the directory of the cluster's persistent state. */
+/**
+ * Reads this node's votes on scheduled runs from `dir`, the directory with the cluster's persistent state.
+ */
 export function openRunVotes(dir: string): Promise<RunVotes> {
   return RunVotes.open(`${dir}/${VOTE_FILE}`);
 }

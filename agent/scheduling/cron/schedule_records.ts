@@ -18,7 +18,7 @@ export interface Schedule {
   times: CronTimes;
   /** Creation time, in milliseconds since the epoch. */
   createdAtMs: number;
-  /** Name of the client that created the schedule; empty if the client has none. */
+  /** Name of the client that created the schedule. Empty if the client has no name. */
   createdBy: string;
   /** Template of the spawn request for each run. Each run gets its own name. */
   request: VmSpawnRequest;
@@ -29,17 +29,20 @@ export interface Decided {
   dueMs: number;
   /** Time up to which all runs have been decided: started, or recorded as not started. */
   settledMs: number;
-  /** Why the run was not started; empty if it was. */
+  /** Why the run was not started. Empty if it was started. */
   problem: string;
 }
 
 /** The latest decision about the runs of a schedule. */
 export interface LastRun extends Decided {
-  /** Id of the node that decided. */
+  /** Id of the node that made the decision to start or skip the run. */
   nodeId: string;
   /** Whether the node is still starting the run. */
   isStarting: boolean;
-  /** Number of decisions since the last start whose runs could not start. Those that a running one displaced do not count. */
+  /**
+   * Number of times since the last successful start that a run could not start. Runs that were skipped
+   * because the previous one was still running do not count.
+   */
   missed: number;
 }
 
@@ -72,7 +75,7 @@ export class ScheduleRecords {
       createdBy,
       request,
     });
-    // Environment variables can be secrets.
+    // The record is encrypted, because environment variables can contain secrets.
     const options = { isSecret: true, replaces: NO_VERSION };
     await this.#records.put(`${PREFIX}${id}`, toBinary(ScheduleRecordSchema, record), options);
   }
@@ -82,13 +85,15 @@ export class ScheduleRecords {
     await this.#records.remove(`${RUN_PREFIX}${id}`);
   }
 
-  /** Returns the latest decision about the runs of a schedule; undefined before the first. */
+  /**
+   * Returns the latest decision to start or skip a run of a schedule, or undefined if there has been none.
+   */
   lastRun(id: string): LastRun | undefined {
     const record = this.#records.get(`${RUN_PREFIX}${id}`);
     return record && decodeRun(record);
   }
 
-  /** Stores this node's decision about the runs of a schedule. */
+  /** Stores this node's decision to start or skip the runs of a schedule. */
   async settle(id: string, run: Omit<LastRun, "nodeId">): Promise<void> {
     const { dueMs, settledMs, problem, isStarting, missed } = run;
     const record = create(ScheduleRunRecordSchema, {

@@ -15,16 +15,19 @@ import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
 import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import { clientName } from "../../rpc/principal.ts";
 
-/** Maximum number of schedules in the cluster. Further ones are refused. */
+/** Maximum number of schedules in the cluster. */
 export const MAX_SCHEDULES = 256;
 
 export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
-  /** Reserves a name for a schedule until its record is stored. Throws if it is taken; see `Uniqueness.lock`. */
+  /**
+   * Reserves a name for a schedule until its record is stored. Throws if the name is taken; see
+   * `Uniqueness.lock`.
+   */
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
-  /** Gives a request with host privileges the present digest of its image. */
+  /** If the request has host privileges, pins it to the current digest of its image. */
   pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   newId: () => string;

@@ -16,7 +16,7 @@ import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 export interface ScheduleStatesOptions {
   schedules: Pick<ScheduleRecords, "list" | "find" | "lastRun">;
   core: Pick<ClusterCore, "list">;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
 }
 

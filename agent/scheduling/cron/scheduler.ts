@@ -16,7 +16,7 @@ import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
 import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
 
-/** Maximum number of ended runs that are kept per schedule. Beyond it, the oldest are removed. */
+/** Maximum number of finished runs that are kept per schedule. Older ones are removed. */
 export const MAX_ENDED_RUNS = 3;
 /** Delay before this node asks the electors again after an objection, in milliseconds. */
 const RETRY_MS = 5_000;
@@ -26,8 +26,9 @@ const RETRY_MS = 5_000;
  */
 const MAX_SLEEP_MS = 10_000;
 /**
- * Time after which a decision about future runs is revoked, in milliseconds. Such a decision was made while the clock was ahead, for
- * example after a boot. Earlier, this node's clock could be the wrong one, and runs would be repeated.
+ * How long to wait before revoking a decision about runs that lie in the future, in milliseconds. Such a
+ * decision was made while a clock was ahead, for example after a boot. Revoking it sooner could repeat runs,
+ * because this node's own clock might be the wrong one.
  */
 export const CLOCK_WAIT_MS = 300_000;
 /**
@@ -45,10 +46,10 @@ export interface SchedulerOptions {
   core: Pick<ClusterCore, "list" | "unreachable">;
   /** Starts a run on one of the nodes. */
   spawn(request: VmSpawnRequest, options: OnBehalf & { signal: AbortSignal }): Promise<unknown>;
-  /** Stops and removes an ended run. */
+  /** Removes a run that has finished. */
   stop(id: string): Promise<unknown>;
   events: Pick<ClusterEvents, "emit">;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
   signal: AbortSignal;
   log: Log;
@@ -60,13 +61,13 @@ export interface SchedulerOptions {
  */
 export class Scheduler implements Disposable {
   readonly #options: SchedulerOptions;
-  /** Pending decisions of this node about scheduled runs, by schedule id. */
+  /** This node's work in progress on starting or skipping a run, by schedule id. */
   readonly #busy = new Map<string, Promise<void>>();
   /** Time at which this node asks the electors again after an objection, by schedule id. */
   readonly #retryMs = new Map<string, number>();
   /** Due time of the last run for which {@linkcode #blocked} has emitted an event, by schedule id. */
   readonly #blockedMs = new Map<string, number>();
-  /** Time since which the last decision about a schedule concerns the future, by schedule id. */
+  /** When this node first noticed that a schedule's last decision lies in the future, by schedule id. */
   readonly #aheadMs = new Map<string, number>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -107,8 +108,8 @@ export class Scheduler implements Disposable {
   }
 
   /**
-   * Starts the due run of a schedule in the background, or records it as missed. Returns the time until the next check,
-   * milliseconds.
+   * Starts the due run of a schedule in the background, or records it as missed. Returns the time until the
+   * next check, in milliseconds.
    */
   #decide(schedule: Schedule): number {
     const { schedules, electors, scheduleClock } = this.#options;
@@ -143,7 +144,10 @@ export class Scheduler implements Disposable {
     return this.#begin(id, () => this.#settle(schedule, run));
   }
 
-  /** Runs `work` in the background to decide about a scheduled run. Returns the time until the next check, milliseconds. */
+  /**
+   * Runs `work`, which handles a scheduled run, in the background. Returns the time until the next check, in
+   * milliseconds.
+   */
   #begin(id: string, work: () => Promise<void>): number {
     const { signal, log } = this.#options;
     const done = work().catch((error) => {
@@ -172,7 +176,8 @@ export class Scheduler implements Disposable {
       return;
     }
     const last = schedules.lastRun(id);
-    // After an outage of the cluster, all nodes find the same run missed at once.
+    // Another node may already have handled this run. After a cluster outage, all nodes notice the same
+    // missed run at once.
     if (last !== undefined && last.settledMs >= run.dueMs) return;
     const problem = run.problem || this.#overlap(id);
     const missed = (last?.missed ?? 0) + (run.problem === "" ? 0 : 1);
@@ -180,7 +185,10 @@ export class Scheduler implements Disposable {
     if (problem === "") await this.#start(schedule, run);
   }
 
-  /** Revokes a decision about runs that are not due yet, or a creation in the future, if a majority agrees about the time. */
+  /**
+   * Resets a schedule whose last decision or creation time lies in the future, provided a majority agrees
+   * with this node's clock.
+   */
   async #revoke(id: string, last: LastRun | undefined): Promise<void> {
     const { schedules, electors, scheduleClock } = this.#options;
     this.#aheadMs.delete(id);
@@ -190,7 +198,7 @@ export class Scheduler implements Disposable {
     await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", missed: 0, isStarting: false });
   }
 
-  /** Returns why a run would overlap with the previous one; empty if it would not. */
+  /** Returns why a new run would overlap with the previous one, or "" if it would not. */
   #overlap(id: string): string {
     const previous = this.#runs(id).find(({ isLive, workload }) => isLive && !hasEnded(workload));
     if (previous !== undefined) return `run ${previous.workload.id} has not finished`;
@@ -201,7 +209,8 @@ export class Scheduler implements Disposable {
   /** Reports whether the start of a run was interrupted, because the agent that was starting it has failed or restarted. */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
     const { core, nodeId: selfId } = this.#options;
-    // This node handles one run of a schedule at a time. If its own previous start is still unfinished, its agent has restarted.
+    // This node handles only one run of a schedule at a time. So an unfinished start by this node means that
+    // its agent has restarted.
     return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
   }
 
@@ -232,7 +241,8 @@ export class Scheduler implements Disposable {
       await schedules.settle(id, { ...run, problem, missed, isStarting: false });
     }
     const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
-    // Runs that a clock has started while it was ahead go first, because they would stay the newest.
+    // Remove runs with a future due time first. They were started while a clock was ahead, and would
+    // otherwise always count as the newest.
     const isMisdated = ({ workload }: ListedInstance) =>
       Number(workload.sourceRequest!.job!.dueMs) > (last ?? run).settledMs;
     ended.sort((a, b) => Number(isMisdated(b)) - Number(isMisdated(a)));

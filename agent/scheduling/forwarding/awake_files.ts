@@ -3,8 +3,8 @@ import { isVm } from "../../spec/vm.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
 /**
- * Returns access to the files of workloads that keeps virtual machines awake meanwhile, because only their guests can copy files. `get`
- * and `put` wake containers too.
+ * Wraps file access so that a microVM is kept awake during each operation, because only its guest can copy
+ * files. `get` and `put` also wake sleeping containers.
  */
 export function awakeFiles(
   files: FileAccess,

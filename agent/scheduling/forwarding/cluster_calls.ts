@@ -31,8 +31,9 @@ import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
 import type { LogSearch } from "./log_search.ts";
 
 /**
- * Time that another node has to remove a stopped workload, milliseconds. A weak machine needs more than the default deadline of a call.
- * Keepalive pings notice a dead node earlier, and the command line gives up after a minute.
+ * How long another node may take to remove a stopped workload, in milliseconds. A slow machine needs more
+ * than the default call deadline. Keepalive pings detect a dead node sooner, and the CLI gives up after a
+ * minute.
  */
 const REMOVAL_MS = 45_000;
 
@@ -50,8 +51,8 @@ export interface ClusterCallsOptions {
 }
 
 /**
- * Implements the API's `spawn`, `stop`, `list` and `logs` calls for the workloads of all nodes. The calls are compatible with the
- * original Go implementation. They throw `RuntimeError`.
+ * Implements the API's `spawn`, `stop`, `list` and `logs` calls for the workloads of all nodes. The calls are
+ * compatible with the upstream Go implementation. They throw `RuntimeError`.
  */
 export class ClusterCalls {
   readonly #options: ClusterCallsOptions;
@@ -116,17 +117,18 @@ export class ClusterCalls {
     const member = membership.members().get(nodeId);
     if (member !== undefined && isForeign(member)) {
       const node = await this.#originals.stop(member, id);
-      // A node that runs the Go original publishes no state after its last workload has stopped. The tombstone informs the other
-      // members instead.
+      // A node that runs the upstream Go implementation publishes no state after its last workload has
+      // stopped. The tombstone informs the other members instead.
       driver.tombstone({ id, generation });
       return node;
     }
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
-    // A controller gives up earlier, because it has other replicas to look after.
+    // An application's controller uses a shorter timeout, because it has other replicas to manage.
     const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
-    // To delete volumes with millions of files takes minutes, and suspended machines wait for their turn to resume.
+    // Use no timeout in two cases: deleting volumes with millions of files takes minutes, and a suspended
+    // microVM must wait in a queue to resume.
     const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + MAX_DRAIN_MS + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };
@@ -195,7 +197,10 @@ export class LocalCalls {
     return create(NodeSchema, { id, name, ip: address.host });
   }
 
-  /** Stops a workload permanently. Returns this node, with what became of the workload's volumes. */
+  /**
+   * Stops a workload permanently. Returns this node's description, including whether each of the workload's
+   * volumes was deleted.
+   */
   async stop(idOrName: string, options: StopCall = {}): Promise<Node> {
     const { manager, driver } = this.#options;
     const workload = manager.get(idOrName);

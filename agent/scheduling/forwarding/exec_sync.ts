@@ -4,21 +4,22 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /**
- * Maximum size of a command's standard output and standard error together, bytes. Invalid UTF-8 can triple it, and stock gRPC
- * clients accept messages of up to 4 MiB. A command that writes more is killed.
+ * Maximum combined size of a command's standard output and standard error, in bytes. A command that writes
+ * more is killed. Replacing invalid UTF-8 can triple the size, and stock gRPC clients accept messages of up
+ * to 4 MiB.
  */
 export const MAX_OUTPUT_BYTES = 1 << 20;
-/** Timeout of a command whose request has none, milliseconds. */
+/** Default timeout of a command, in milliseconds. */
 export const DEFAULT_COMMAND_MS = 60_000;
-/** Maximum timeout of a command, milliseconds. A request beyond the limit gets `invalid_argument`. */
+/** Maximum timeout of a command, in milliseconds. A request for more gets `invalid_argument`. */
 export const MAX_COMMAND_MS = 3_600_000;
 
-/** Exit code of a process that SIGKILL has ended. */
+/** Exit code of a process that was killed by SIGKILL. */
 const KILLED = 137;
-/** Size of a write to a command's input, bytes. */
+/** Size of each write to a command's standard input, in bytes. */
 const INPUT_PIECE_BYTES = 65_536;
 
-/** See `ExecSyncResponse` in workload.proto. */
+/** The result of a synchronous command. See `ExecSyncResponse` in workload.proto. */
 export interface CommandResult {
   status: "exited" | "timeout" | "output-limit";
   exitCode: number;
@@ -26,7 +27,10 @@ export interface CommandResult {
   stderr: string;
 }
 
-/** Returns the timeout for a request's `timeout_ms`, milliseconds. Throws `invalid`. */
+/**
+ * Returns the effective timeout for a request's `timeout_ms`, in milliseconds. Throws `invalid` if it exceeds
+ * the maximum.
+ */
 export function commandTimeoutMs(requestedMs: number): number {
   if (requestedMs <= MAX_COMMAND_MS) return requestedMs || DEFAULT_COMMAND_MS;
   const remedy = "start a longer command in the background";
@@ -37,8 +41,9 @@ export function commandTimeoutMs(requestedMs: number): number {
 }
 
 /**
- * Gives a process its input, and collects its output until it ends, its time is over, or it exceeds {@linkcode MAX_OUTPUT_BYTES}.
- * Throws the reason of `signal`. The caller then disposes of the session, which kills the process.
+ * Writes `stdin` to a process and collects the output until the process exits, times out, or exceeds
+ * {@linkcode MAX_OUTPUT_BYTES}. If `signal` aborts, throws its reason. Afterwards the caller must dispose of
+ * the session, which kills the process.
  */
 export async function collectOutput(
   session: ProcessSession,
@@ -57,7 +62,8 @@ export async function collectOutput(
     }
     return result("exited", await session.exitCode);
   };
-  // A process may end without reading its input. Other failures also end its output.
+  // Ignore write errors: a process may exit without reading its input, and any other failure also shows up
+  // when reading the output.
   if (stdin !== "") feed(session, Buffer.from(stdin)).catch(() => {});
   const reading = read();
   try {
@@ -76,7 +82,10 @@ async function feed(session: ProcessSession, input: Uint8Array): Promise<void> {
   await session.closeStdin();
 }
 
-/** The bytes of a stream, in one growing buffer. A list of chunks could take a hundred times their size, if each has one byte. */
+/**
+ * Collects the bytes of a stream in one growing buffer. A list of one-byte chunks could use a hundred times
+ * as much memory.
+ */
 class Collected {
   #buffer = Buffer.alloc(0);
   #length = 0;

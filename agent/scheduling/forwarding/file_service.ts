@@ -25,16 +25,16 @@ type Files = ServiceImpl<typeof FileService>;
 
 export interface LocalFilesOptions {
   engine: Pick<ContainerEngine, "files">;
-  /** The node's file transfers, from {@linkcode fileCopies}. */
+  /** Limits the number of concurrent file transfers on this node. Created by {@linkcode fileCopies}. */
   copies?: Slots;
 }
 
-/** Returns the slots for the file transfers of a node. */
+/** Returns the limiter for the number of concurrent file transfers on a node. */
 export function fileCopies(): Slots {
   return new Slots("file transfers", MAX_FILE_COPIES);
 }
 
-/** Returns the file service for calls from other nodes. It covers only this node's workloads. */
+/** Returns the file service for calls from other nodes. It handles only this node's workloads. */
 export function localFiles({ engine: { files }, copies = fileCopies() }: LocalFilesOptions): Files {
   return {
     async stat({ id, path }) {
@@ -68,7 +68,7 @@ export function clusterFiles({ local, view, network }: ClusterFilesOptions): Fil
       const { id, nodeId } = view.locate(request.id);
       const wanted = { ...request, id };
       if (nodeId === undefined) return local.stat(wanted, context);
-      // A sleeping virtual machine may have to boot first.
+      // The call can take long, because a sleeping microVM may have to boot first.
       return network.client(FileService, nodeId).stat(wanted, forwarded(context));
     },
     async *read(request, context) {

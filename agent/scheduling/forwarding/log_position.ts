@@ -1,12 +1,16 @@
 /**
- * A position in a workload's log on one node is `OFFSET` or `OFFSET@WRITTEN_MS`: the byte after a line, and the time of that line by the
- * node's clock. The time tells which log the offset is in, because a workload can get a new container on the same node.
+ * Parses and formats positions in a workload's log on one node. A position is `OFFSET` or
+ * `OFFSET@WRITTEN_MS`: the byte offset after a line, and the time of that line by the node's clock. The time
+ * identifies the log that the offset refers to, because a workload can get a new container on the same node.
  */
 
 import type { ContainerLog } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
-/** The part of a container's log from the byte `after`. `removedMs` selects the log of a removed container. */
+/**
+ * The part of a container's log that starts at the byte offset `after`. `removedMs` selects the log of a
+ * removed container.
+ */
 export interface LogRest {
   removedMs?: number;
   after?: number;
@@ -16,14 +20,18 @@ export function formatPosition(offset: number, writtenMs?: number): string {
   return writtenMs === undefined ? String(offset) : `${offset}@${Math.round(writtenMs)}`;
 }
 
-/** Reports whether a position is in a log that is older than one created at this time, in milliseconds since the epoch. */
+/**
+ * Returns whether a position belongs to a log that is older than the log created at `createdMs` (milliseconds
+ * since the epoch).
+ */
 export function precedes(position: string, { createdMs }: Pick<ContainerLog, "createdMs">): boolean {
   return Number(position.split("@")[1] ?? Infinity) < Math.floor(createdMs);
 }
 
 /**
- * Returns what follows a position in the logs of one workload, oldest first, up to the end of the log with `removedMs`, or else of the
- * newest. Leaves out earlier logs with another owner, which the client may not be allowed to read. Throws `invalid`.
+ * Returns the parts of a workload's logs that follow a position, oldest first. The last part is the log
+ * identified by `removedMs`, or else the newest log. Earlier logs with a different owner are left out,
+ * because the client may not be allowed to read them. Throws `invalid` for a malformed position.
  */
 export function restsAfter(
   position: string,

@@ -19,19 +19,25 @@ import { forwarded } from "../../rpc/principal.ts";
 import { isWorkloadId } from "../../spec/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** Timeout of the search for the log of a removed workload, milliseconds. The search ends earlier once all agents have responded. */
+/**
+ * Timeout of the search for the log of a removed workload, in milliseconds. The search ends earlier once all
+ * agents have responded.
+ */
 export const LOG_SEARCH_MS = 2_000;
 
 /** Timeout for finding the node on which a followed log continues, in milliseconds. Long enough for an agent to restart. */
 const NEXT_LOG_MS = 60_000;
 const NEXT_LOG_POLL_MS = 100;
-/** Delay before reconnecting to a node after its connection was lost, milliseconds. */
+/** Delay before reconnecting to a node after the connection to it was lost, in milliseconds. */
 const LOST_DELAY_MS = 500;
 
 export interface LogLocation extends Location {
   /** Set if the workload has been removed and only its log remains. */
   isGone?: true;
-  /** With `isGone`: ids of the other nodes that have a log of it, if there are any; undefined stands for this node. */
+  /**
+   * Ids of other nodes that also have a log of the removed workload. An undefined entry stands for this node.
+   * Set only together with `isGone`.
+   */
   earlierNodes?: (string | undefined)[];
 }
 
@@ -145,7 +151,7 @@ export class LogSearch {
           const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
           if (hasLog && pending.has(from)) found.push({ id, nodeId, endedMs });
           pending.delete(from);
-          // Deferred, because gossip is still processing the packet.
+          // Defer the abort, because gossip is still processing the response packet.
           if (pending.size === 0) queueMicrotask(() => done.abort());
         },
       });
@@ -158,8 +164,8 @@ export class LogSearch {
 }
 
 /**
- * Minimum duration of a connection that counts as stable, milliseconds. The loss of a stable connection resets the
- * reconnect timeout.
+ * Minimum duration of a connection that counts as stable, in milliseconds. Losing a stable connection resets
+ * the reconnect timeout.
  */
 const STABLE_MS = 30_000;
 

@@ -1,7 +1,8 @@
 /**
- * Calls about workloads, which every node answers: spawn, stop, list, logs, exec, files and stats.
- * Each service has a half for this node's workloads, which it also serves to the other members, and a half for clients, which
- * forwards a call to the workload's node. query_answers.ts answers the gossip queries of the Go original.
+ * The workload calls that every node handles: spawn, stop, list, logs, exec, files and stats. Each service
+ * has two halves. One handles this node's workloads, and is also offered to other members. The other is for
+ * clients, and forwards each call to the workload's node. query_answers.ts answers the gossip queries of the
+ * upstream Go implementation.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
@@ -69,7 +70,7 @@ import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_s
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
 const INSPECT: AccessRule = { role: "read", scope: "request" };
-/** Logs can contain secrets. */
+/** Reading logs requires the role "operate", because logs can contain secrets. */
 const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
 const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
 const SESSION: Recorded = { fields: ["id"], isSession: true };
@@ -78,7 +79,7 @@ const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
 
-/** What clients with plain HTTP use instead of streams. */
+/** The alternatives to suggest to plain HTTP clients, which cannot use streaming calls. */
 const BY_EXEC_SYNC = { instead: "POST /hypercore.v1.WorkloadService/ExecSync" };
 const BY_LOGS = { instead: "POST /cluster.services.api.ClusterService/Logs" };
 const FILE_PATH = "/files?id=NAME&path=PATH on the HTTP port";
@@ -120,7 +121,7 @@ export interface Forwarding extends Feature {
   answers: QueryAnswers;
 }
 
-/** Opens the services for workloads. */
+/** Opens the API services for workloads. */
 export function openForwarding(options: ForwardingOptions): Forwarding {
   const { nodeName, network, enrolled, manager, engine, scheduleRecords: schedules, scheduleClock } = options;
   const { attestations, proofs, audit, registry, log } = options;
@@ -225,7 +226,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   };
 }
 
-/** Returns the service of the Go original. */
+/** Returns the `ClusterService` API, which is compatible with the upstream Go implementation. */
 function clusterApi(calls: ClusterCalls): ClientApi {
   return clientApi(ClusterService, {
     methods: {
@@ -299,7 +300,8 @@ function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
     methods,
     access: {
       open: { ...ENTER, ...BY_EXEC_SYNC, recorded: SESSION },
-      // The service accepts only the token that has opened the terminal.
+      // No scope check is needed, because the service accepts input only from the token that opened the
+      // terminal.
       send: { role: "operate", scope: "any" },
     },
     fields: [...EXEC_FIELDS, rules(TerminalInputSchema, { terminal: "free", message: "nested" })],

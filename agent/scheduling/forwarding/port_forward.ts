@@ -25,9 +25,11 @@ export async function* forwardPort(
   try {
     using connection = await connectTcp({ hostname: host, port, signal });
     connection.setNoDelay(true);
-    // Also while this generator is suspended, because the client does not read.
+    // Close the connection on abort even while this generator is suspended, which happens if the client does
+    // not read.
     using _closing = addAbortListener(signal, () => connection[Symbol.dispose]());
-    // A reset or an abort also ends the reading, which reports it after the data that came before.
+    // Ignore send errors. A reset or an abort also ends the read loop, which reports the error after
+    // delivering the earlier data.
     send(requests, connection).catch(() => {});
     for await (const data of connection.readable) yield { data };
   } catch (cause) {

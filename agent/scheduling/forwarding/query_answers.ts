@@ -55,7 +55,10 @@ export interface QueryAnswersOptions {
   log: Log;
 }
 
-/** Answers gossip queries named `hypercore_query`, which are requests from nodes that run the original Go implementation. */
+/**
+ * Answers gossip queries named `hypercore_query`, which are requests from nodes that run the upstream Go
+ * implementation.
+ */
 export class QueryAnswers {
   readonly #options: QueryAnswersOptions;
   /** Number of queries in progress. */

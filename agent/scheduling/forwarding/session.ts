@@ -27,7 +27,8 @@ export async function* bridge(
   requests: AsyncIterable<SessionRequest>,
   signal: AbortSignal,
 ): AsyncGenerator<{ stream: "stdout" | "stderr"; data: Uint8Array }, number | undefined> {
-  // Not a promise: each race against it would retain a chunk of output until the session ends.
+  // Use an AbortController instead of a promise, because each race against a promise would retain a chunk of
+  // output until the session ends.
   const over = new AbortController();
   const end = (reason: unknown) => over.abort(reason);
   const leave = () => {

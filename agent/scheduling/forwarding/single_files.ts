@@ -9,7 +9,7 @@ import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { clientOfCall, holderOf, type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import { dataOf } from "./file_service.ts";
 
-/** A file of a workload, and who wants it. */
+/** Identifies a file in a workload, and the client that accesses it. */
 export interface FileCall extends OnBehalf {
   /** Id or name of the workload. */
   id: string;
@@ -20,13 +20,16 @@ export interface FileCall extends OnBehalf {
 export interface SingleFilesOptions {
   /** The files of this node's workloads. */
   files: Pick<FileAccess, "get" | "put">;
-  /** The node's file transfers. */
+  /** Limits the number of concurrent file transfers on this node. */
   copies: Slots;
   view: Pick<ClusterView, "locate">;
   network: Pick<PeerNetwork, "client">;
 }
 
-/** Reads and replaces single files of the workloads of all nodes. The methods throw like those of `FileAccess`. */
+/**
+ * Reads and replaces single files in the workloads of all nodes. The methods throw the same errors as
+ * `FileAccess`.
+ */
 export class SingleFiles {
   readonly #options: SingleFilesOptions;
 
@@ -34,7 +37,7 @@ export class SingleFiles {
     this.#options = options;
   }
 
-  /** Yields at least one part. */
+  /** Reads a file from a workload. Yields at least one part, even for an empty file. */
   async *get(call: FileCall): AsyncGenerator<FilePart> {
     const { view, network } = this.#options;
     const { path, signal, by } = call;
@@ -64,7 +67,7 @@ export class SingleFiles {
     await network.client(SingleFileService, nodeId).put(requests(), { signal, headers: onBehalfOf(by) });
   }
 
-  /** Returns the service for calls from other nodes. It covers only this node's workloads. */
+  /** Returns the service for calls from other nodes. It handles only this node's workloads. */
   service(): ServiceImpl<typeof SingleFileService> {
     const getHere = (call: FileCall) => this.#getHere(call);
     return {

@@ -8,7 +8,7 @@ import { hasPrivilegedGuest, isVm } from "../../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../../spec/weaker_containment.ts";
 import { senderOf } from "../../spec/mounted_images.ts";
 
-/** Rules for the fields of a spawn request and of the messages in it, for tokens with a scope. */
+/** Rules that limit the fields of a spawn request, including nested messages, for tokens with a scope. */
 export const SPAWN_FIELDS: FieldRules = [
   rules(api.VmSpawnRequestSchema, {
     name({ name }, scope, isTemplate) {
@@ -36,12 +36,14 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "dns"),
     ...contained("networkMode", "hostNamespaces", "unconfinedPaths"),
-    // A rollback checks only the fields that it changes, so each of these checks both.
+    // Both `privileged` and `runtime` run the combined check, because a rollback checks only the fields that
+    // it changes.
     privileged: limitPrivileged,
     runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies volumeMinCopies"),
-    // Set by nodes, and after builds. A digest counts only within its repository.
+    // A scoped token may set the digest only for its own built images; otherwise nodes set it. A digest is
+    // looked up only within the image's repository.
     imageDigest({ imageRef, imageDigest }, scope) {
       if (imageDigest === "" || scope.covers(ownerOfImage(parseReference(imageRef)) ?? "")) return;
       throw denied("set field", "image_digest", "it must be empty, except for a built image");
@@ -63,9 +65,10 @@ export const SPAWN_FIELDS: FieldRules = [
         throw denied("use policy key", key, "a policy can have no rules about other workloads");
       }
     },
-    // These only restrict the workload further.
+    // These fields are unrestricted, because they can only confine the workload further.
     ...all("free", "policy capDrop readOnly"),
-    // These apply within its own namespaces and private networks.
+    // These fields are unrestricted, because they apply only within the workload's own namespaces and private
+    // networks.
     ...all("free", "sysctls hostname extraHosts aliases dnsSearch groupAdd"),
   }),
   rules(api.HttpRoutingSchema, { port: "free", routes: "nested" }),
@@ -76,7 +79,8 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   rules(api.HttpRedirectSchema, all("free", "pattern location isPermanent")),
   rules(api.HttpPathsSchema, all("free", "path match")),
-  // These change only the messages of its own service. `parseRouteHeaders` keeps everybody from the proxy's fields.
+  // Headers, cookies and CORS affect only the service's own traffic. `parseRouteHeaders` keeps all clients
+  // from setting the proxy's own headers.
   rules(api.HttpHeaderSchema, all("free", "name value needsHttps")),
   rules(api.HttpCookieSchema, all("free", "name attributes")),
   rules(api.HttpCorsSchema, {
@@ -105,7 +109,8 @@ export const SPAWN_FIELDS: FieldRules = [
     record: ({ record }, scope) => scope.requireResource("secret", record.split("/")[1] ?? ""),
     ...all("free", "target uid gid mode isDirectory isEmpty"),
   }),
-  // A job with the id of a schedule would count as one of its runs.
+  // Reject the schedule fields, because a job with a schedule's id would count as one of that schedule's
+  // runs.
   rules(api.JobSchema, {
     ...all("refused", "scheduleId dueMs application"),
     ...all("free", "attached temporary"),
@@ -117,7 +122,8 @@ export const SPAWN_FIELDS: FieldRules = [
   rules(api.UlimitSchema, all("free", "name soft hard")),
   rules(api.RuntimeSelectionSchema, {
     name: "free",
-    // Other options select files of the node, such as a kernel.
+    // Allow only `provider` and `accelerator`. The other runtime options select files on the node, such as a
+    // kernel.
     options(runtime) {
       const keys = Object.keys(runtime.options);
       if (!isVm({ runtime }) && keys.length > 0) throw denied("set field", "options", "it must be empty");
@@ -127,7 +133,10 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
 ];
 
-/** Returns rules that refuse values which weaken the containment of a workload, from which it could then reach others. */
+/**
+ * Returns field rules that reject values that would weaken a workload's isolation, and so let it reach other
+ * workloads.
+ */
 function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
   return Object.fromEntries(
     fields.map((field) => [field, (request: Privileges) => requireContained({ [field]: request[field] })]),
@@ -135,8 +144,9 @@ function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
 }
 
 /**
- * Refuses `privileged` except in a virtual machine, which it binds to KVM by replacing `runtime`: emulation is no security boundary. The
- * option stays in the stored request, so every node checks it at every start.
+ * Rejects `privileged` except in a microVM. For a privileged microVM, sets the accelerator in `runtime` to
+ * KVM, because emulation is not a security boundary. The option stays in the stored request, so every node
+ * enforces it at every start.
  */
 function limitPrivileged(request: api.VmSpawnRequest): void {
   const { privileged, runtime } = request;
@@ -156,8 +166,8 @@ function requireContained(fields: Partial<Privileges>): void {
 }
 
 /**
- * Returns the first key of a policy whose evaluation tells the names, images, labels or resources of other workloads. Throws `invalid`
- * if the text is no JSON.
+ * Returns the first key of a policy whose evaluation would reveal the names, images, labels or resources of
+ * other workloads. Throws `invalid` if the text is not valid JSON.
  */
 function keyAboutOthers(policyJson: string): string | undefined {
   let file: Partial<PolicyFile> | null;
