@@ -1,4 +1,7 @@
-/** The steps of `deploy --from-docker`, in their order. They only read Docker's volumes and images, and throw {@linkcode CommandError}. */
+/**
+ * The steps of `deploy --from-docker`, in order. They never modify Docker's volumes or images, and throw
+ * {@linkcode CommandError} on failure.
+ */
 
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { CommandError } from "../../../exit.ts";
@@ -23,12 +26,15 @@ import { readFilledFilesAgain } from "../../apps/mounts/copies.ts";
 
 type Moving = Planned & { move: MovePlan };
 
-/** Reports whether a deployment replaces a project of Docker. */
+/** Whether a deployment migrates a project from Docker. */
 export function isMoving<T extends Planned>(planned: T): planned is T & Moving {
   return planned.move !== undefined;
 }
 
-/** Notes in the journal which folders each move covers, and what keeps Docker from starting its project afterwards. */
+/**
+ * Records in the journal, for each migration, the directories that become managed and the names that the
+ * Docker block will occupy.
+ */
 export async function noteBarriers(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
     const { move: { project, docker }, cover, journal } = each;
@@ -39,7 +45,7 @@ export async function noteBarriers(all: readonly Moving[]): Promise<void> {
   }
 }
 
-/** Brings Docker's images into the cluster, and adds their digests to the `TakeOver`. */
+/** Imports Docker's images into the cluster, and adds their digests to the request's `TakeOver`. */
 export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt): Promise<void> {
   const { move, journal, api, io } = moving;
   const { images } = await api.client(ImageService).listImages({}, { signal: interrupt.signal })
@@ -56,8 +62,9 @@ export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt)
 }
 
 /**
- * Stops Docker's projects, the last one first. Stops none if a plan no longer holds, since the question and the copies take time. Adds
- * to `afterDowntime` the part of the stop that can wait until the site is up again.
+ * Stops the Docker projects in reverse order. First checks that all plans are still valid, because the prompt
+ * and the copying take time; if not, stops nothing. Adds to `afterDowntime` the cleanup that can wait until
+ * the site is up again.
  */
 export async function stopDocker(
   all: readonly (Moving & Attempt)[],
@@ -85,7 +92,10 @@ export async function stopDocker(
   }
 }
 
-/** Notes the application with the volumes that it adds. Until then, Docker can start again without a word from the agent. */
+/**
+ * Records in the journal that the application and its new volumes are about to be deployed. Before this
+ * point, a rollback can restart Docker without asking the agent.
+ */
 export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
   const { application, copies } = move;
   const { names, slots } = mountedVolumes(application);
@@ -100,14 +110,14 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
   });
 }
 
-/** Tells what the user must change after a move that has succeeded. */
+/** Tells the user what to change after a successful migration from Docker. */
 export function reportMove({ move: { application, project, copies }, options, io }: Moving): Promise<void> {
   const jobs = `use "docker exec"${
     copies.length > 0 ? " or read Docker's volumes, which no longer get new data" : ""
   }`;
   return io.err(formatLines([
     `warning: Docker's project ${project.name} stays stopped. Disable any script or unit that starts it with docker compose, and change any backup jobs that ${jobs}`,
-    // Only root on a node has "hypercore down --to-docker".
+    // Only root on a node can run "hypercore down --to-docker", so other users get the manual commands.
     ...isRootOnNode({ options, io }) ? [] : [
       "note: Docker is now blocked from starting the project. These commands would start it in Docker again, without the data written since the migration:",
       ...unblockCommands(application.name).map((command) => `  ${command}`),
@@ -115,10 +125,14 @@ export function reportMove({ move: { application, project, copies }, options, io
   ]));
 }
 
-/** Returns the project's containers as they are now. Throws if the plan no longer holds. */
+/**
+ * Returns the project's current containers in Docker. Throws if they have changed so that the plan is no
+ * longer valid.
+ */
 async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
   const { application, project: planned, copies, others, engine } = moving.move;
-  // The volumes to which this deployment has begun to copy folders are incomplete, and do not count.
+  // Fetch the record again, so that the volumes that this deployment has begun to seed count as incomplete
+  // and are ignored.
   const known = await knownFolders(moving.project, moving);
   await refuseIfPresent({ ...moving, known, action: actionOf(moving) });
   const docker = without(others, await engine.state());
@@ -143,7 +157,7 @@ async function stopContainers(
   }
   await stopProject(containers, { services, engine, journal, signal });
   await blockDuringMove(name, { engine, journal });
-  // By name, because Compose may have replaced a container.
+  // Compare by name, because Compose may have recreated a container with a new id.
   const names = containers.map(nameOf);
   const revived = (await engine.containers()).find((each) =>
     each.State.Running && names.includes(nameOf(each))

@@ -5,21 +5,30 @@ import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
 import type { MovePlan } from "./plan.ts";
 
-/** Time for the last changes and the rollout, seconds; see "Moving in from Docker" in docs/development/benchmarks.md. */
+/**
+ * Time for copying the last changes and rolling out, in seconds; see "Moving in from Docker" in
+ * docs/development/benchmarks.md.
+ */
 const SWITCH_SECONDS = 5;
-/** Assumed speed of a copy with many small files, bytes per second. */
+/** Assumed speed of copying many small files, in bytes per second. */
 const COPY_BYTES_PER_SECOND = 20 << 20;
 
 /** One of the projects that migrate together. */
 export interface MigratingProject extends Pick<MovePlan, "application" | "project"> {
   copies: readonly Pick<MovePlan["copies"][number], "service" | "sizeBytes">[];
-  /** Directories that become volumes. */
+  /** The project's directories that become managed directories. */
   directories: readonly { sizeBytes: number }[];
-  /** The services whose volumes are sure to be copied while Docker runs: all, those that stay on their home node, or none. */
+  /**
+   * Which services' volumes are certain to be copied while Docker is still running: all, only the services
+   * that stay on their home node, or none.
+   */
   copiedEarly: "all" | "staying" | "none";
 }
 
-/** Returns what the forecast adds to the plan, and to the result of `--json`. Adds nothing if Docker runs none of the projects. */
+/**
+ * Returns the downtime forecast for the plan and for the `--json` result. Returns an empty forecast if none
+ * of the projects is running in Docker.
+ */
 export function forecastDowntime(
   projects: readonly MigratingProject[],
 ): { paragraphs: Paragraph[]; json: { downtimeSeconds?: number } } {

@@ -1,4 +1,7 @@
-/** Gives services the very images that ran in Docker, so that a tag that has moved since does not update a database. */
+/**
+ * Gives migrated services exactly the images that they ran in Docker, so that a tag that has since moved
+ * cannot upgrade a database by accident.
+ */
 
 import { ownerOfImage } from "../../../../agent/storage/images/built_images.ts";
 import { parseImageName } from "../../../../agent/trust/policy/pattern.ts";
@@ -13,23 +16,23 @@ import type { DockerContainer, DockerEngine, DockerImage } from "../docker/engin
 import { containersOf, type Move } from "./choices.ts";
 import { nameOf, serviceOf } from "../docker/project.ts";
 
-/** An image of Docker, and the services that get it. */
+/** A Docker image to import into the cluster, and the services that use it. */
 export interface TakenImage {
-  /** Its name in the cluster. */
+  /** The image's name in the cluster. */
   imageRef: string;
   image: DockerImage;
   services: Service[];
-  /** Whether the Compose file builds it. */
+  /** Whether the Compose file builds the image. */
   isBuilt: boolean;
-  /** `REPOSITORY@DIGEST` if its registry may have it. */
+  /** `REPOSITORY@DIGEST`, if the image may be available from its registry. */
   version?: string;
-  /** Whether its name leads to another image in Docker by now. */
+  /** Whether the image's name now refers to a different image in Docker. */
   isReplaced: boolean;
 }
 
 /**
- * Returns Docker's images of the services, without the services of which Docker has none. `otherVersions` has a sentence for each service
- * that would not get the version that it ran.
+ * Finds the Docker images of the services. Omits services for which Docker has no image. `otherVersions` has
+ * a message for each service that would get a different version than it ran in Docker.
  */
 export async function findImages(
   { application, project }: Move,
@@ -44,12 +47,13 @@ export async function findImages(
     const isBuilt = ownerOfImage(reference) !== undefined;
     const all = containersOf(service, project);
     const ran = all.filter(({ State }) => State.Running || !all.some((each) => each.State.Running));
-    // If the Compose file names another image by now, that counts.
+    // Ignore containers whose image the Compose file no longer names. The Compose file takes precedence.
     const named = ran.filter(({ Config }) =>
       isBuilt || parseImageName(Config.Image)?.name === reference.name
     );
     const builder = reference.repository.split("/")[1];
-    // A build that has returned from the cluster lacks Compose's labels.
+    // Also try the default image name, because an image that was migrated back from the cluster lacks
+    // Compose's labels.
     const names = isBuilt
       ? [
         ...named.map(({ Config }) => Config.Image),
@@ -85,14 +89,14 @@ export async function findImages(
       services: [...taken.get(key)?.services ?? [], service],
     });
   }
-  // The last image that is pushed under a name keeps it.
+  // Push replaced images first, because a name refers to the last image pushed under it.
   const images = [...taken.values()].sort((a, b) => Number(b.isReplaced) - Number(a.isReplaced));
   return { images, otherVersions };
 }
 
 /**
- * Reports whether a container was made of an image. In the containerd image store, even a build that changes nothing replaces the
- * image by one with another id, because that covers an attestation with the time of the build.
+ * Whether a container was created from an image. Comparing ids is not enough: with the containerd image
+ * store, even an unchanged build gets a new id, because the id includes an attestation with the build time.
  */
 async function hasImage(
   { Image, ImageManifestDescriptor: manifest }: DockerContainer,
@@ -105,7 +109,7 @@ async function hasImage(
     manifest.digest;
 }
 
-/** Returns the digests of the tags that registries have given Docker, by service name. */
+/** Returns, by service name, the registry digests of the images that Docker pulled by tag. */
 export function pulledDigests(images: readonly TakenImage[]): Record<string, string> {
   return Object.fromEntries(
     images.flatMap(({ imageRef, version = imageRef, services }) =>
@@ -115,8 +119,9 @@ export function pulledDigests(images: readonly TakenImage[]): Record<string, str
 }
 
 /**
- * Brings an image to the agent, and returns its name there. The registry is preferred, because the name of a pushed image leads to it for
- * all applications, and no longer to the registry. For a pushed image, corrects `digests` and its services. Throws CommandError.
+ * Imports a Docker image into the cluster, and returns its name there. Prefers pulling from the registry,
+ * because a pushed image shadows the registry's image of that name for all applications. After a push,
+ * updates `digests` and the services' templates. Throws CommandError.
  */
 export async function takeImage(
   { imageRef, image, services, version, isBuilt, isReplaced }: TakenImage,
@@ -126,7 +131,8 @@ export async function takeImage(
   const { signal } = interrupt;
   if (version !== undefined) {
     await io.err(formatLines([`pulling ${version}`]));
-    // Docker's containerd image store gives local builds a digest too, which nodes may still have from an earlier attempt.
+    // Insist on the registry. Docker's containerd image store gives local builds a digest too, and nodes may
+    // still have such an image from an earlier attempt.
     const request = { imageRef: version, requiresRegistry: version !== imageRef };
     try {
       await Array.fromAsync(api.client(ImageService).pull(request, interrupt.callOptions));
@@ -142,7 +148,7 @@ export async function takeImage(
   for (const { name, template } of services) {
     delete digests[name];
     if (isBuilt) template!.imageDigest = pushed.digest;
-    else if (isReplaced) digests[name] = pushed.digest; // another service may push the newer one
+    else if (isReplaced) digests[name] = pushed.digest; // pin the digest, because another service may push the newer image
   }
   return pushed.name;
 }

@@ -1,4 +1,4 @@
-/** Decides which of Docker's projects move together, and plans them. */
+/** Decides which Docker projects migrate together, and plans their migrations. */
 
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
@@ -35,15 +35,15 @@ import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove, requireAllData } from "./survey.ts";
 
-/** How `deploy` reads and plans one project. */
+/** Callbacks with which `deploy` reads and plans one project. */
 interface Planner {
   read(source: ProjectSource): Promise<Deployment>;
   plan(deployment: Deployment, joint: JointMove): Promise<Planned>;
 }
 
 /**
- * Returns the plans of the command's own project and of those that move with it, in the order of their rollouts.
- * Throws {@linkcode CommandError} if the move cannot work.
+ * Plans the migration of the command's own project and of the projects that migrate with it. Returns the
+ * plans in rollout order. Throws {@linkcode CommandError} if the migration is impossible.
  */
 export async function planJointMove(
   own: Deployment,
@@ -94,7 +94,10 @@ export async function planJointMove(
   });
 }
 
-/** Predicts which volumes `planTransfers` will copy directly. */
+/**
+ * Returns a plan's input to the downtime forecast. Predicts which volumes `planTransfers` will copy while
+ * Docker is still running.
+ */
 function migratingProject(plan: Planned): MigratingProject {
   const project = { ...plan.move!, directories: plan.cover.folders };
   if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
@@ -102,7 +105,10 @@ function migratingProject(plan: Planned): MigratingProject {
   return { ...project, copiedEarly: plan.project.application.home === undefined ? "none" : "staying" };
 }
 
-/** Returns a deployment that knows the covered folders and shared volumes of `earlier` ones, as the cluster will report them. */
+/**
+ * Adds the managed directories and shared volumes of the `earlier` plans to a deployment, as the cluster will
+ * report them once those plans have run.
+ */
 function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
   const { known } = deployment;
   const covered = earlier.flatMap(({ project: { application }, cover }) =>
@@ -114,12 +120,15 @@ function after(earlier: readonly Planned[], deployment: Deployment): Deployment 
   return { ...deployment, known: { ...known, shared: [...known.shared, ...covered], sharedVolumes } };
 }
 
-/** Returns the paths of this machine whose files the services get from a volume or a revision. */
+/** Returns the local paths whose files the deployment copies into a volume or a revision. */
 function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
   return isAtHome ? pathsOf(cover) : project.localMounts.map(({ path }) => realPath(path));
 }
 
-/** Throws {@linkcode CommandError} if projects that get copies of their paths would no longer see the same files. */
+/**
+ * Throws {@linkcode CommandError} if projects that share a directory in Docker would get separate copies of
+ * it.
+ */
 function checkSharedFolders(plans: readonly Planned[], action: string): void {
   for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
     const { project, others } = plan.move!;
@@ -138,7 +147,10 @@ function checkSharedFolders(plans: readonly Planned[], action: string): void {
   }
 }
 
-/** Returns the command's own project, and those that the user names or confirms. */
+/**
+ * Returns the Docker projects to migrate: the command's own project, plus the ones that the user names with
+ * `--with` or confirms at the prompt.
+ */
 async function chooseProjects(
   { project: own, docker }: FoundDocker,
   command: Deployment,
@@ -166,19 +178,26 @@ async function chooseProjects(
   return areWanted ? [...named, ...withNames(names)] : named;
 }
 
-/** `--yes` is no answer about other projects: whoever has put it in a script has not decided about them. */
+/**
+ * Whether the user can be asked about other projects. Not with `--yes`, because someone who put that flag in
+ * a script has made no decision about them.
+ */
 function canAsk({ options, io }: Deployment): boolean {
   return io.stdinIsTerminal && !options.yes;
 }
 
-/** Returns how to read a project as Compose has, by the labels of its containers. */
+/**
+ * Returns the options and environment for reading a Docker project the way Compose did, based on the labels
+ * of its containers.
+ */
 export function sourceOf(
   project: DockerProject,
   { options, action, io }: Pick<Deployment, "options" | "action" | "io">,
 ): ProjectSource {
   const { name, containers } = project;
   const [cwd = "/"] = foldersOf(project);
-  // A container that a later `up` has left alone keeps its labels, which lack the files that were added since.
+  // Use the longest list. A container that a later `up` did not recreate has old labels, which lack files
+  // that were added since.
   const [file, envFile] = ["config_files", "environment_file"].map((key) =>
     containers.map((each) => labelOf(each, `project.${key}`)?.split(",").filter(Boolean) ?? [])
       .reduce((most, paths) => paths.length > most.length ? paths : most, []).map((path) =>
@@ -192,7 +211,7 @@ export function sourceOf(
     ));
   }
   const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
-  // These name paths and services of the command's own project.
+  // Clear the flags that refer to paths and services of the command's own project.
   const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
   return {
     options: {
@@ -207,7 +226,10 @@ export function sourceOf(
   };
 }
 
-/** Returns the surroundings of a shell in another project's directory, without the variables that select the command's own project. */
+/**
+ * Returns an `Io` that behaves like a shell in another project's directory. Omits the COMPOSE_* variables,
+ * which select the command's own project.
+ */
 export function inDirectory(cwd: string, io: Deployment["io"]): Deployment["io"] {
   const variables = Object.entries(io.environment()).filter(([name]) => !name.startsWith("COMPOSE_"));
   const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
@@ -218,7 +240,10 @@ function isOnlyTraefik({ containers }: DockerProject): boolean {
   return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
 }
 
-/** Says what breaks for those that stay in Docker. Throws {@linkcode UsageError} if something does, and nobody can be asked. */
+/**
+ * Describes the connections that break for projects and containers that stay in Docker. Throws {@linkcode
+ * UsageError} if any break and the user cannot be asked.
+ */
 function planCuts(
   plans: readonly Planned[],
   command: Deployment & { all: DockerProject[]; docker: DockerState },

@@ -1,6 +1,7 @@
 /**
- * Finds data that Docker's containers have, and that their services would not get. Containers and Compose files differ after an edit, or a
- * forgotten `-f`. And at a path that the image declares, Compose keeps a mount even after the files have dropped it.
+ * Finds data that Docker's containers have mounted, but that the migrated services would not get. Containers
+ * can differ from the Compose files after an edit or a forgotten `-f`. Also, at a path that the image
+ * declares as a volume, Compose keeps a mount even after it is removed from the files.
  */
 
 import { join, posix, relative } from "node:path";
@@ -16,15 +17,15 @@ import type { DockerContainer, DockerImage, DockerVolume } from "../docker/engin
 import { shortName } from "./plan.ts";
 import { labelOf, nameOf } from "../docker/project.ts";
 
-/** A move whose services still have the mounts of the Compose files. */
+/** A migration before its mounts are planned: the services still have the mounts from the Compose files. */
 export interface UnplannedMove extends Move {
-  /** Real path of the project's folder. */
+  /** Path of the project directory, with symbolic links resolved. */
   folder: string;
-  /** Those of the containers that Docker still has. */
+  /** The images of the project's containers, as far as Docker still has them. */
   images: readonly Pick<DockerImage, "Id" | "Config">[];
 }
 
-/** A container's mount of a path of this machine, or of a volume. */
+/** A Docker container's mount of a host path or volume. */
 interface HeldMount {
   service: Service;
   container: DockerContainer;
@@ -33,7 +34,10 @@ interface HeldMount {
   isWritable: boolean;
 }
 
-/** Returns why a service would start without data that its container has, with the ways out; undefined if none would. */
+/**
+ * Returns an error message, with remedies, if a migrated service would lack data that its Docker container
+ * has. Otherwise returns undefined.
+ */
 export function leftMountProblem(move: UnplannedMove): string | undefined {
   for (const held of heldMounts(move)) {
     const { service, container, target, source } = held;
@@ -50,7 +54,10 @@ export function leftMountProblem(move: UnplannedMove): string | undefined {
   }
 }
 
-/** Omits memory, the files of the operating system, and secrets and configs that the service gets too. */
+/**
+ * Returns the containers' mounts that can hold data. Omits tmpfs, operating system files, and secrets and
+ * configs that the service also gets.
+ */
 function heldMounts({ application, project, docker }: Move): HeldMount[] {
   return application.services.filter(({ isDisabled }) => !isDisabled).flatMap((service) =>
     containersOf(service, project).flatMap((container) =>
@@ -71,7 +78,7 @@ function heldMounts({ application, project, docker }: Move): HeldMount[] {
   );
 }
 
-/** What the Compose files mount at the same target. */
+/** Context for comparing a container's mount. `given` is what the Compose files mount at the same target. */
 type Comparison = { given: Mount | undefined; move: UnplannedMove };
 
 function keepsPath(held: HeldMount & { source: string }, { given, move }: Comparison): boolean {
@@ -79,7 +86,7 @@ function keepsPath(held: HeldMount & { source: string }, { given, move }: Compar
   const { source, container, isWritable } = held;
   const path = realPath(given.source);
   if (path === realPath(source) || hasFolder(held, path)) return true;
-  // The project may have been renamed, or checked out again.
+  // Accept the same relative path, because the project directory may have been renamed or checked out again.
   const former = labelOf(container, "project.working_dir") ?? move.folder;
   return isWithin(source, former) && path === realPath(join(move.folder, relative(former, source))) &&
     (!isWritable || statOf(source) === undefined);
@@ -93,7 +100,10 @@ function keepsVolume(held: HeldMount & { source: DockerVolume }, { given, move }
     (isInherited || posix.resolve("/", given.subpath) === posix.resolve("/", subpathOf(container, target)));
 }
 
-/** Reports whether the container's image has a `VOLUME` at the target. Without the image, the container's copy of that list counts. */
+/**
+ * Whether the container's image declares a `VOLUME` at the target. If the image is gone, uses the container's
+ * copy of that list.
+ */
 function isDeclared({ container, target }: HeldMount, { images }: UnplannedMove): boolean {
   const { Config } = images.find(({ Id }) => Id === container.Image) ?? container;
   return Object.keys(Config.Volumes ?? {}).some((path) => posix.resolve("/", path) === target);
@@ -104,19 +114,24 @@ function subpathOf({ HostConfig }: DockerContainer, target: string): string {
     ?.Subpath ?? "";
 }
 
-/** Reports whether the folder that a container has mounted is at `path` now; undefined if this process cannot look into it. */
+/**
+ * Whether the directory that a container has mounted is the one now at `path`. Returns undefined if this
+ * process cannot inspect the container.
+ */
 function hasFolder({ container: { Id, State }, target }: HeldMount, path: string): boolean | undefined {
   try {
-    // In another pid namespace, the number means another process.
+    // Check that the process is the container's. From another PID namespace, the same number means a
+    // different process.
     if (!Deno.readTextFileSync(`/proc/${State.Pid}/cgroup`).includes(Id)) return undefined;
-    // A target with symbolic links is listed under another path, and would lead out of the container.
+    // Give up on a target with symbolic links. It is listed under another path, and following it would lead
+    // out of the container.
     const mounts = Deno.readTextFileSync(`/proc/${State.Pid}/mountinfo`).split("\n");
     if (!mounts.some((line) => line.split(" ")[4] === target)) return undefined;
     const mounted = Deno.statSync(`/proc/${State.Pid}/root${target}`);
     const present = statOf(path);
     return mounted.isDirectory ? mounted.dev === present?.dev && mounted.ino === present.ino : undefined;
   } catch {
-    return undefined; // it does not run, or this user is not root
+    return undefined; // the container is not running, or this user is not root
   }
 }
 

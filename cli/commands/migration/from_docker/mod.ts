@@ -1,7 +1,8 @@
 /**
- * Moves projects from Docker Compose into the cluster: `deploy --from-docker`. joint_move.ts finds those that belong together. survey.ts plans
- * the move of each with the rules of choices.ts, docker_move.ts makes it, and undo.ts reverses it.
- * Without the flag, notice.ts keeps a first deployment from starting empty. See docs/explanations/compose.md.
+ * Migrates projects from Docker Compose into the cluster: `deploy --from-docker`. joint_move.ts finds the
+ * projects that belong together. survey.ts plans each migration by the rules in choices.ts, docker_move.ts
+ * performs it, and undo.ts rolls it back. Without the flag, ../coexistence/notice.ts keeps a first deployment
+ * from starting with empty volumes. See docs/explanations/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -22,7 +23,10 @@ import { refuseIfPresent } from "./present.ts";
 import { type JointMove, survey } from "./survey.ts";
 import { isOnNode } from "../../apps/deployment/root.ts";
 
-/** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
+/**
+ * Throws {@linkcode UsageError} if the flags make a migration from Docker impossible. Call this before bind
+ * mounts are replaced with volumes.
+ */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
   const { project: { application }, services, api } = deployment;
   const action = actionOf(deployment);
@@ -43,7 +47,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
   );
 }
 
-/** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the move cannot work. */
+/** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the migration is impossible. */
 export async function planMove(deployment: Deployment, joint: JointMove): Promise<MovePlan> {
   const { project, io } = deployment;
   const action = actionOf(deployment);
@@ -73,7 +77,7 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
   return move;
 }
 
-/** Returns what a move adds to the question, and to the result of `--json`. */
+/** Returns a migration's part of the confirmation prompt and of the `--json` result. */
 export function describeMove(plan: MovePlan): { paragraph: Paragraph; json: object } {
   const text = planText(plan);
   const general = commonLines(plan);
@@ -83,7 +87,7 @@ export function describeMove(plan: MovePlan): { paragraph: Paragraph; json: obje
   };
 }
 
-/** Tells the agent which of Docker's volumes are copied. */
+/** Adds the copied Docker volumes to the application's `sources`, so that the agent records their origin. */
 function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deployment): void {
   const sources = project.application.sources!;
   for (const { volume, source: { Name, Mountpoint }, service, target } of copies) {
@@ -102,7 +106,10 @@ function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deplo
   }
 }
 
-/** Returns a handler that makes a whole message of a {@linkcode CommandError} with a reason. */
+/**
+ * Returns an error handler that prefixes a {@linkcode CommandError} with "Cannot migrate … from Docker" and
+ * rethrows it.
+ */
 export function failureOf(deployment: Pick<Deployment, "project">): (cause: unknown) => never {
   return (cause) => {
     if (!(cause instanceof CommandError)) throw cause;

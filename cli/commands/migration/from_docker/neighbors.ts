@@ -1,4 +1,4 @@
-/** Finds what Docker's projects share, and the order in which they must start. Without I/O. */
+/** Finds what Docker's projects share, and the order in which they must start. Does no I/O. */
 
 import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
@@ -7,23 +7,28 @@ import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "../docker/engine.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf } from "../docker/project.ts";
 
-/** Docker's own networks, in which containers have no names. */
+/** Docker's built-in networks, in which containers cannot reach each other by name. */
 const NAMELESS_NETWORKS = ["bridge", "host", "none"];
 
-/** A project with its running containers, or a running container that belongs to none. */
+/** A Docker project with its running containers, or a running container that belongs to no project. */
 export interface Neighbor {
   name: string;
   kind: "project" | "container";
   containers: DockerContainer[];
 }
 
-/** Something that containers share. Of two nested folders, `name` is the inner one. */
+/**
+ * A network, volume or directory that containers share. For two nested directories, `name` is the inner one.
+ */
 export interface Tie {
   kind: "network" | "volume" | "folder";
   name: string;
 }
 
-/** Returns who shares something with these projects, directly or through other projects. */
+/**
+ * Returns the projects and standalone containers that share something with these projects, directly or
+ * through other projects.
+ */
 export function neighborsOf(projects: readonly DockerProject[], docker: DockerState): Neighbor[] {
   const all = projectsOf(docker);
   const isRunning = ({ State }: DockerContainer) => State.Running;
@@ -49,7 +54,7 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
 
 type Containers = Pick<Neighbor, "containers">;
 
-/** Returns what two sets of containers share. Folders that both only read do not count. */
+/** Returns what two sets of containers share. Ignores directories that both only read. */
 export function tiesOf(a: Containers, b: Containers): Tie[] {
   const networks = [...networksOf(a).intersection(networksOf(b))].map((name): Tie => ({
     kind: "network",
@@ -68,8 +73,9 @@ export function tieText({ kind, name }: Tie): string {
 }
 
 /**
- * Orders projects so that each follows those whose data it mounts, and if possible those that its settings name. Proxies come as late as they
- * can, because nginx, for one, does not start without the names of its upstreams.
+ * Sorts projects into start order. A project comes after the projects whose data it mounts and, if possible,
+ * after the projects whose host names it uses. Reverse proxies come as late as possible, because some, such
+ * as nginx, do not start unless their upstreams resolve.
  */
 export function inStartOrder(projects: readonly DockerProject[]): DockerProject[] {
   const exposure = (project: DockerProject) =>
@@ -95,7 +101,7 @@ function mountsDataOf(user: DockerProject, owner: DockerProject): boolean {
   );
 }
 
-/** Reports whether the variables or commands of a project have a host name that only the other one has. */
+/** Whether the environment variables or commands of `client` contain a host name that only `server` has. */
 function mentions(client: DockerProject, server: DockerProject): boolean {
   const texts = client.containers.flatMap(({ Config }) => [...Config.Env ?? [], ...Config.Cmd ?? []]);
   const words = new Set(texts.flatMap((text) => text.split(/[^\w.-]+/)));
@@ -109,7 +115,7 @@ function hostsOf({ containers }: Containers): Set<string> {
   return new Set([...containers.map(nameOf), ...networks.flatMap(({ Aliases }) => Aliases ?? [])]);
 }
 
-/** Includes the network namespaces that containers have or join. */
+/** Returns the containers' networks, including the network namespaces that they own or join. */
 function networksOf({ containers }: Containers): Set<string> {
   const names = containers.flatMap(({ Id, NetworkSettings, HostConfig: { NetworkMode } }) => [
     ...Object.keys(NetworkSettings?.Networks ?? {}),

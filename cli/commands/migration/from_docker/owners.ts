@@ -1,4 +1,7 @@
-/** Finds users and files that work in Docker, but have no id in the user namespace of a workload. Not even its root may change such a file. */
+/**
+ * Finds users and file owners that work in Docker, but whose ids are outside a workload's user namespace. Not
+ * even the workload's root can modify such a file.
+ */
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -12,10 +15,13 @@ import { containersOf, declaredCopies, type Move, sourcesOf } from "./choices.ts
 
 const LAST_ID = IDS_PER_CONTAINER - 1;
 const REASON = `its user namespace has only the ids 0 to ${LAST_ID}; add "userns_mode: host" to that service`;
-/** The test of find(1) for what not everybody can read. */
+/** A find(1) expression that matches files and directories that are not world-readable. */
 const UNREADABLE = "( ! -perm -o=r -o -type d ! -perm -o=x )";
 const SYS_LGETXATTR = Deno.build.arch === "aarch64" ? 9 : 192;
-/** Perl script that prints the first file whose ACL names an id in certain ranges. Its arguments are those of users, those of groups, and the files. */
+/**
+ * Perl script that prints the first file whose ACL has an id in the given ranges. The arguments are the user
+ * id ranges, the group id ranges, and the files.
+ */
 const ACL_SCRIPT = String.raw`%ranges = (2 => shift, 8 => shift); # ACL_USER and ACL_GROUP
 $acl = "\0" x 65536;
 for $path (@ARGV) {
@@ -34,13 +40,14 @@ for $path (@ARGV) {
 interface Tree {
   path: string;
   isReadOnly: boolean;
-  /** Set if the copy translates their owners. */
+  /** The ID mappings, if the copy will translate the files' owners. */
   idMaps?: IdMaps;
 }
 
 /**
- * Returns why a service could not use its user or its files, with the ways out; undefined if all can. The services must still have the
- * mounts of the Compose files. Looks at every file that they mount.
+ * Returns an error message, with remedies, if a service could not use its user id or its files after the
+ * migration. Otherwise returns undefined. Scans every mounted file. Call this while the services still have
+ * the mounts from the Compose files.
  */
 export async function ownerProblem(move: Move & { idMaps?: IdMaps }): Promise<string | undefined> {
   const searched = new Set<string>();
@@ -85,28 +92,37 @@ function treesOf(service: Service, move: Move & { idMaps?: IdMaps }): Tree[] {
   ];
 }
 
-/** Returns the path and the owner or ACL entry of a file; empty if there is none. */
+/**
+ * Finds the first file whose owner or ACL has an id outside the user namespace. Returns its path and that id
+ * as text, or an empty string if there is none.
+ */
 async function firstUnusable({ path, isReadOnly, idMaps }: Tree): Promise<string> {
   const tests = `( ${beyondLastId("uid", idMaps)} -o ${beyondLastId("gid", idMaps)} )${
     isReadOnly ? ` ${UNREADABLE}` : ""
   }`;
   const args = ["-H", path, ...tests.split(" "), "-printf", "%p, which belongs to %U:%G\\0", "-quit"];
-  // A program could not keep such an ACL when it replaces or copies the file.
+  // Check ACLs too, because a program could not preserve an out-of-range ACL entry when it replaces or copies
+  // the file.
   const ranges = (["uid", "gid"] as const).map((kind) => unusableIds(kind, idMaps).join(" "));
   if (!isReadOnly) args.push("-o", "-exec", "perl", "-e", ACL_SCRIPT, "--", ...ranges, "{}", "+");
-  // Files that disappear meanwhile make find fail, but it goes on with the others.
+  // Ignore the exit code. Files that vanish during the scan make find fail, but it continues with the rest.
   const { stdout } = await runCommand({ program: "find", args, timeoutMs: Infinity, keepsLastErrors: true });
   return stdout.split("\0")[0];
 }
 
-/** Returns the test of find(1) for the ids that a container of Docker sees above {@linkcode LAST_ID}. */
+/**
+ * Returns a find(1) expression that matches the ids which a Docker container sees as greater than {@linkcode
+ * LAST_ID}.
+ */
 function beyondLastId(kind: keyof IdMaps, idMaps: IdMaps | undefined): string {
   return unusableIds(kind, idMaps).map(([after, before]) => `-${kind} +${after} -${kind} -${before}`).join(
     " -o ",
   );
 }
 
-/** Returns those ids as they are on the disk, in ranges that exclude both ends. */
+/**
+ * Returns the on-disk ids that fall outside a workload's user namespace, as ranges that exclude both ends.
+ */
 function unusableIds(kind: keyof IdMaps, idMaps: IdMaps | undefined): [number, number][] {
   if (idMaps === undefined) return [[LAST_ID, 2 ** 32 - 1]];
   return idMaps[kind].map((

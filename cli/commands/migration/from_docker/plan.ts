@@ -1,4 +1,4 @@
-/** The plan of a move from Docker, and how it is shown. */
+/** The plan of a migration from Docker, and its formatting. */
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import type { TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -9,25 +9,30 @@ import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } fr
 import type { DockerEngine } from "../docker/engine.ts";
 import { type DockerProject, foldersOf, nameOf } from "../docker/project.ts";
 
-/** What a move from Docker will do. */
+/** What a migration from Docker will do. */
 export interface MovePlan extends Move {
   engine: DockerEngine;
-  /** The other projects that stop. */
+  /** The other Docker projects that the same command stops. */
   others: readonly DockerProject[];
-  /** Those of them that stop with this one, and that no application replaces, because the nodes do their work. */
+  /**
+   * The Traefik-only projects among `others` that stop together with this one. No application replaces them,
+   * because the nodes' proxies do their job.
+   */
   proxies: readonly DockerProject[];
   takeOver: TakeOver;
   copies: (VolumeCopy & { sizeBytes: number })[];
-  /** Copies that are not made, because the cluster has these external volumes. */
+  /** Docker volumes that are not copied, because the cluster already has these external volumes. */
   kept: VolumeCopy[];
   images: TakenImage[];
-  /** A sentence for each service that would not get the version that it ran. */
+  /** A message for each service that would get a different image version than it ran in Docker. */
   otherVersions: string[];
-  /** Set if Docker's containers have user namespaces. */
+  /** The ID mappings, if Docker runs its containers in user namespaces. */
   idMaps?: IdMaps;
 }
 
-/** Returns Docker's volumes as the folders that a deployment copies. */
+/**
+ * Returns the directories of the Docker volumes to copy, in the form that a deployment uses to seed volumes.
+ */
 export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFolder[] {
   return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
     const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
@@ -42,7 +47,7 @@ export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFold
   });
 }
 
-/** Returns the lines for the question. */
+/** Returns one project's lines of the confirmation prompt. */
 export function planText(plan: MovePlan): string {
   const { project, copies } = plan;
   const running = runningNames(plan);
@@ -62,7 +67,7 @@ export function planText(plan: MovePlan): string {
   ]);
 }
 
-/** Returns the lines for the question that several projects may have in common. */
+/** Returns the lines of the confirmation prompt that several projects may have in common. */
 export function commonLines({ images, otherVersions }: MovePlan): string[] {
   return [
     ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>
@@ -74,12 +79,18 @@ export function commonLines({ images, otherVersions }: MovePlan): string[] {
   ];
 }
 
-/** Returns the names of the services whose ports cannot be kept closed until the move has succeeded. */
+/**
+ * Returns the names of the services on the host network, whose ports cannot be kept closed until the
+ * migration has succeeded.
+ */
 export function exposedServices({ application }: MovePlan): string[] {
   return application.services.flatMap(({ name, template }) => template!.networkMode === "host" ? name : []);
 }
 
-/** Returns whole lines about data that does not move. Other applications bring Docker's `shared` volumes. */
+/**
+ * Returns warning lines about data that is not migrated. `shared` names the Docker volumes that other
+ * applications migrate.
+ */
 export function planWarnings(plan: MovePlan, shared: readonly string[]): string {
   const { application, project, copies, kept, images } = plan;
   const declared = images.flatMap(({ image, services }) =>

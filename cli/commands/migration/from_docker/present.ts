@@ -1,4 +1,4 @@
-/** What the cluster has of an application already. */
+/** Checks what the cluster already has of an application that is about to be migrated. */
 
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
@@ -14,7 +14,9 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { VolumeSelection } from "../../apps/deployment/changes.ts";
 import { hasBarrier } from "../docker/barrier.ts";
 
-/** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
+/**
+ * Returns the existing cluster volumes that an application would mount. API errors are passed on unchanged.
+ */
 export function presentVolumes(
   application: Pick<Application, "name" | "services">,
   api: Api,
@@ -22,7 +24,10 @@ export function presentVolumes(
   return selectedVolumes(mountedVolumes(application), api);
 }
 
-/** With `nodeId`, the slot of a global service is that on this node. */
+/**
+ * Returns the volumes that an application mounts. If `nodeId` is given, selects that node's slot for each
+ * global service.
+ */
 export function mountedVolumes(
   { name: application, services }: Pick<Application, "name" | "services">,
   nodeId?: string,
@@ -38,7 +43,7 @@ export function mountedVolumes(
   return { names, slots };
 }
 
-/** Returns those that exist. Throws the error of the call. */
+/** Returns the selected volumes that exist in the cluster. API errors are passed on unchanged. */
 export async function selectedVolumes({ names, slots }: VolumeSelection, api: Api): Promise<Volume[]> {
   const { volumes } = await api.client(VolumeService).list({});
   // A deleted volume whose backups remain is listed without a node.
@@ -61,8 +66,9 @@ export async function isMigrated({ project, options, api, action, io }: Deployme
 }
 
 /**
- * Throws {@linkcode CommandError} if the cluster has the application or volumes of its own, whose data may be newer than Docker's.
- * Returns the names of its external volumes that exist, which other applications may share.
+ * Throws {@linkcode CommandError} if the cluster already has the application or any of its own volumes,
+ * because their data may be newer than Docker's. Returns the names of the application's external volumes that
+ * exist, which other applications may share.
  */
 export async function refuseIfPresent(
   { project: { application }, api, action, known }: Deployment,

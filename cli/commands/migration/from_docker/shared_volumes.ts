@@ -1,4 +1,7 @@
-/** What a move does about the volumes that several of its projects mount. See ../mounts/shared_volumes.ts. */
+/**
+ * Handles the volumes that several migrating Docker projects mount. See
+ * cli/commands/apps/mounts/shared_volumes.ts.
+ */
 
 import { create } from "@bufbuild/protobuf";
 import { type SharedVolume, SharedVolumeSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
@@ -12,8 +15,9 @@ import type { DockerState } from "../docker/engine.ts";
 import type { DockerProject } from "../docker/project.ts";
 
 /**
- * Returns the names of the volumes that an application brings from Docker's `project`, and that `later` ones mount too. Throws
- * {@linkcode CommandError} if this command can mount none for them.
+ * Returns the names of the volumes that an application migrates from the Docker `project`, and that the
+ * `later` projects also mount. Throws {@linkcode CommandError} if this command cannot mount them for those
+ * projects.
  */
 export function volumesToShare(
   deployment: Deployment,
@@ -48,7 +52,10 @@ export function plannedSharedVolumes(plan: Planned): SharedVolume[] {
   );
 }
 
-/** Throws {@linkcode CommandError} if several applications would still have one of Docker's volumes, or each a copy of it. */
+/**
+ * Throws {@linkcode CommandError} if a Docker volume would be copied for more than one application, so that
+ * they would no longer share it.
+ */
 export function checkSharedVolumes(
   moves: readonly Planned[],
   { action, docker }: { action: string; docker: DockerState },

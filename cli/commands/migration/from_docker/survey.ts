@@ -1,4 +1,4 @@
-/** Asks Docker and the disk what a move would take. Changes nothing. */
+/** Inspects Docker and the disk to find out what a migration would involve. Changes nothing. */
 
 import { existsSync } from "node:fs";
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
@@ -26,21 +26,26 @@ import { idMapsOf, sizeOf } from "./volume_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { entriesAt } from "../../apps/mounts/content.ts";
 
-/** Docker as the command has found it, and one of its projects. */
+/** The local Docker engine with its current state, and one of its projects. */
 export interface FoundDocker extends Pick<Move, "docker" | "project"> {
   engine: DockerEngine;
   info: DockerInfo;
 }
 
-/** The place of one project in a move. */
+/** One project's position in a migration of several projects. */
 export interface JointMove extends FoundDocker, Pick<MovePlan, "others" | "proxies"> {
-  /** Those of the `others` whose applications start later, or that none replaces. */
+  /** The projects among `others` that are deployed after this one, or not at all. */
   later: readonly DockerProject[];
-  /** See `TakeOver.opens_with`. */
+  /**
+   * The application whose successful rollout also opens this application's ports; see `TakeOver.opens_with`.
+   */
   opensWith: string;
 }
 
-/** Finds the project that a deployment replaces. Throws {@linkcode CommandError} with a reason. */
+/**
+ * Finds the Docker project that a deployment replaces. Throws {@linkcode CommandError} with the bare reason,
+ * to which the caller adds a prefix.
+ */
 export async function findDocker(
   deployment: Pick<Deployment, "project" | "options" | "io">,
 ): Promise<FoundDocker> {
@@ -48,7 +53,10 @@ export async function findDocker(
   return { ...found, project: chooseProject(projectsOf(found.docker), deployment) };
 }
 
-/** Asks the engine of this machine. Throws {@linkcode CommandError} with a reason. */
+/**
+ * Connects to this machine's Docker engine and reads its state. Throws {@linkcode CommandError} with the bare
+ * reason, to which the caller adds a prefix.
+ */
 export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocker, "project">> {
   const engine = DockerEngine.find(io);
   if (engine === undefined) throw new CommandError("the docker command is not in the PATH");
@@ -66,8 +74,8 @@ export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocke
 }
 
 /**
- * Throws {@linkcode CommandError} with a reason unless the services would get all data that their containers have, and could use it. Must run
- * before their mounts are planned.
+ * Throws {@linkcode CommandError} unless the services would get, and be able to use, all data that their
+ * Docker containers have. Call this before the mounts are planned.
  */
 export async function requireAllData(
   deployment: Deployment,
@@ -85,7 +93,10 @@ export async function requireAllData(
   if (problem !== undefined) throw new CommandError(problem);
 }
 
-/** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
+/**
+ * Plans the migration of one project. `kept` names the volumes that the cluster already has. Throws
+ * {@linkcode CommandError} with the bare reason, to which the caller adds a prefix.
+ */
 export async function survey(
   deployment: Deployment,
   { engine, info, docker, project, others, proxies, kept }: JointMove & { kept: readonly string[] },
@@ -136,7 +147,10 @@ function chooseProject(
   throw new CommandError(`Docker has no containers or volumes of such a project${others}`);
 }
 
-/** Returns why the project's folders would not arrive with what Docker's containers have written; undefined if they would. */
+/**
+ * Returns an error message if the migration would miss data that Docker's containers wrote to the project's
+ * directories. Otherwise returns undefined.
+ */
 function folderProblem(
   project: DockerProject,
   { project: { folder, localMounts } }: Deployment,
@@ -159,7 +173,10 @@ function has(option: string, { SecurityOptions }: DockerInfo): boolean {
   return SecurityOptions?.some((each) => each.startsWith(`name=${option}`)) ?? false;
 }
 
-/** Returns how an engine shifts the owners of files; undefined if it does not. Throws {@linkcode CommandError} if that is unknown. */
+/**
+ * Returns the ID mappings that a Docker engine applies to file owners, or undefined if it applies none.
+ * Throws {@linkcode CommandError} if they cannot be determined.
+ */
 export function idMapsOfEngine(info: DockerInfo, io: Deployment["io"]): IdMaps | undefined {
   if (has("rootless", info)) {
     throw new CommandError(

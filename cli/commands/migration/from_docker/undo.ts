@@ -15,19 +15,20 @@ import { restoreProject } from "../docker/containers.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { selectedVolumes } from "./present.ts";
 
-/** The way to the agent and to Docker. */
+/** What a rollback needs to connect to the agent and to Docker. */
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Removes the applications of a move, starts Docker's containers again on their original folders, and then sets the volumes aside. Returns false if
- * clients can have reached them. Throws {@linkcode CommandError} if the agent cannot tell that, or Docker does not answer.
+ * Rolls back a migration: removes its applications, restarts Docker's containers on the old directories, and
+ * sets the new volumes aside. Returns false, without rolling back, if clients may already have reached the
+ * applications. Throws {@linkcode CommandError} if the agent cannot tell, or Docker does not respond.
  */
 export async function returnToDocker(
   journal: Pick<Journal, "changes" | "save">,
   undoing: Undoing,
 ): Promise<boolean> {
   const { changes } = journal;
-  // The last one decides, because the others open with it.
+  // Start with the last application, because the ports of all others open only when its rollout succeeds.
   for (const takeOver of changes.takeOvers.toReversed()) {
     if (await discard(takeOver, { ...undoing, journal })) continue;
     await undoing.io.err(
@@ -44,7 +45,10 @@ export async function returnToDocker(
   return true;
 }
 
-/** Removes an application if it exists. Returns false if the agent refuses that, because it has served. */
+/**
+ * Removes a migrated application if it exists. Returns false if the agent refuses because the application has
+ * already served clients.
+ */
 async function discard(
   takeOver: BegunTakeOver,
   { api, journal }: Undoing & { journal: Pick<Journal, "save"> },
@@ -53,9 +57,10 @@ async function discard(
   const action = `Cannot remove "${application}"`;
   const noteDiscarded = async () => {
     takeOver.isDiscarded = true;
-    await journal.save().catch(() => {}); // at worst, its volumes stay
+    await journal.save().catch(() => {}); // at worst, the application's volumes are not set aside
   };
-  // If the removal is interrupted, the next attempt may find no application, and must still set its volumes aside.
+  // Record this before the removal. If the removal is interrupted, the next attempt may find no application,
+  // but must still set the volumes aside.
   if (await findApplication(api, application) !== undefined) await noteDiscarded();
   try {
     for await (
@@ -63,7 +68,7 @@ async function discard(
         timeoutMs: 0,
       })
     ) {
-      // The agent may have stored the application only after the question above.
+      // Record it again, because the agent may have stored the application only after the check above.
       if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);
@@ -94,7 +99,10 @@ async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoi
   }
 }
 
-/** Prepares the next attempt, and reports what fails. The copies for an application that was never stored are incomplete, and the agent deletes those. */
+/**
+ * Cleans up after a rollback so that the migration can be retried, and prints failures as warnings. The agent
+ * itself deletes the incomplete volumes of an application that was never stored.
+ */
 async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
   const { api, io } = undoing;
   const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
@@ -105,7 +113,7 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
   }
   for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
     await keepVolumes(each, undoing).catch((error) => {
-      // Without the agent's answer, the journal must stay, so that this is repeated.
+      // Rethrow unless the agent clearly refused, so that the journal stays and this step is retried.
       if (ConnectError.from(error.cause).code !== Code.FailedPrecondition) throw error;
       return warn(error);
     });
@@ -117,8 +125,8 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
 }
 
 /**
- * Keeps all volumes of an application under other names. Closed ports prove nothing about its data: a service can fetch its own work, and
- * confirm it.
+ * Sets all of an application's volumes aside under other names. They may hold new data even though the ports
+ * stayed closed, because a service can fetch and acknowledge work on its own.
  */
 async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }: Undoing): Promise<void> {
   const fail = api.failure(`Cannot set aside the volumes of "${application}"`);
@@ -148,6 +156,7 @@ async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }:
   if (stuck.length > 0) {
     await api.client(AppService).markOutdated({ application, volumes: stuck }).catch(fail);
   }
-  // An agent that has just started may be able to do it in a moment.
+  // Throw so that the step is retried: an agent that has just started may soon be able to set the volume
+  // aside.
   if (transient !== undefined) throw transient;
 }

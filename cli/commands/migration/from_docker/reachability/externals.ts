@@ -1,4 +1,7 @@
-/** Applies the rules for the networks and volumes of a Compose file to external ones, whose settings only Docker knows. Without I/O. */
+/**
+ * Checks external networks and volumes, whose settings only Docker knows, by the same rules as the ones that
+ * a Compose file defines. Does no I/O.
+ */
 
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { INSTEAD_OF_GATEWAY, INSTEAD_OF_SUBNET, namesAddress } from "../../../../compose/fixed_addresses.ts";
@@ -48,7 +51,10 @@ function driverProblem({ Name, Driver, Options }: DockerNetwork): string | undef
   }
 }
 
-/** A service has no access to the outside if all its networks are internal. Later deployments know that only from the files. */
+/**
+ * Returns an error if a service would gain access to the outside. A service is isolated if all its networks
+ * are internal, and later deployments can learn that only from the Compose files.
+ */
 function isolationProblem(
   { name, template }: Service,
   { network, used }: { network: DockerNetwork; used: readonly DockerNetwork[] },
@@ -71,7 +77,10 @@ function addressProblem({ Name, IPAM }: DockerNetwork, services: readonly Servic
   }
 }
 
-/** Never prints the option `o`, which can contain a password. */
+/**
+ * Returns an error if an external volume has driver options. The message never includes the option `o`, which
+ * can contain a password.
+ */
 function volumeProblem({ Name, Driver, Options }: DockerVolume): string | undefined {
   if (Driver !== "local" || Object.values(Options ?? {}).every((value) => value === "")) return undefined;
   const { type, o: options = "", device } = Options!;

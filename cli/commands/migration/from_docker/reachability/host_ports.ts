@@ -1,4 +1,7 @@
-/** Decides which connections of the services to this machine a migration ends. Without I/O. */
+/**
+ * Determines which connections from the services to this machine a migration from Docker would break. Does no
+ * I/O.
+ */
 
 import { allowCommand } from "../../../../../agent/node/root_access.ts";
 import {
@@ -10,7 +13,7 @@ import {
 } from "../../../../../runtime/network/firewall/mod.ts";
 import { portsText } from "./published_ports.ts";
 
-/** Maximum number of ports that the plan lists although no use of them was found. `--json` has all. */
+/** Maximum number of ports that the plan lists for which no use was found. `--json` lists all of them. */
 const MAX_LISTED_PORTS = 20;
 
 /** A port of this machine that will still be served after the migration. */
@@ -19,31 +22,37 @@ export interface HostPort {
   port: number;
   /** The only address on which the port is open; absent for all. */
   address?: string;
-  /** The program or container that serves it; empty if that is unknown. */
+  /** The program or container that listens on the port; empty if unknown. */
   owner: string;
   /** Whether Docker forwards the port to a container. Such connections do not pass the firewall's input chain. */
   isForwarded: boolean;
 }
 
-/** A sign that a service connects to this machine. */
+/** Evidence that a service connects to this machine. */
 export interface Use {
   /** The address or name to which the service connects. */
   host: string;
-  /** The ports to which it may connect; empty if nothing tells. */
+  /** The ports to which the service may connect; empty if unknown. */
   ports: readonly number[];
   /** Whether `ports` is known, and not a guess. */
   isExact: boolean;
-  /** The setting or file that names the host; absent for a connection that the kernel has seen. */
+  /**
+   * The setting or file that mentions the host. Absent for a connection found in the kernel's connection
+   * table.
+   */
   place?: string;
-  /** Whether the service surely means to connect, as with a variable. A file may be a log that only names a client. */
+  /**
+   * Whether the evidence clearly shows an intended connection, as an environment variable does. A file is
+   * weaker evidence: it may be a log that merely mentions a client.
+   */
   isDeliberate: boolean;
 }
 
-/** A service that will have a network of its own. */
+/** A service that may connect to this machine, and that will run in its own network namespace. */
 export interface Client {
-  /** `APPLICATION/SERVICE`. */
+  /** The service's name, as `APPLICATION/SERVICE`. */
   name: string;
-  /** Absent if no container of the service runs. */
+  /** The bridge and address of the service's container in Docker. Absent if no container is running. */
   link?: DockerLink;
   uses: readonly Use[];
 }
@@ -53,7 +62,10 @@ export interface Machine {
   ports: readonly HostPort[];
   /** The ports that `node allow` has opened to workloads. */
   allowedPorts: readonly number[];
-  /** The addresses that the services reach now, and that will be gone. */
+  /**
+   * Addresses of this machine that the services can reach now, but that will no longer exist, such as
+   * Docker's network gateways.
+   */
   vanishingAddresses: readonly string[];
   firewall: Firewall;
   /** An IPv4 address that a workload of this node could have. */
@@ -67,21 +79,24 @@ interface Connection {
   place?: string;
 }
 
-/** What the services will no longer reach. */
+/** What the services will no longer be able to reach on this machine after the migration. */
 export interface HostLosses {
-  /** The connections that need `node allow`. */
+  /** Connections that will work only if their ports are opened with `node allow`. */
   disallowed: Connection[];
-  /** The chains of the machine's firewall that would drop used connections even then. */
+  /** The firewall chains that would drop connections in use, even after `node allow`. */
   blocks: Block[];
-  /** The other TCP ports that the services can reach now, and that they will not reach. */
+  /** TCP ports that will become unreachable, but that no service appears to use. */
   unused: HostPort[];
-  /** The services that name this machine in a setting, without a port that is served. */
+  /** Settings that mention this machine, but not a port on which anything listens. */
   unclear: (Use & { service: string })[];
-  /** The uses of addresses that will be gone. */
+  /** Uses of addresses that will no longer exist after the migration. */
   vanishing: (Use & { service: string })[];
 }
 
-/** Compares what the services reach on this machine in Docker with what they will reach. */
+/**
+ * Compares what the services can reach on this machine in Docker with what they will reach after the
+ * migration.
+ */
 export function hostLosses(clients: readonly Client[], machine: Machine): HostLosses {
   const { firewall, workload, allowedPorts, vanishingAddresses } = machine;
   const reachable = clients.flatMap(({ name: service, link, uses }) =>
@@ -115,7 +130,9 @@ export function hostLosses(clients: readonly Client[], machine: Machine): HostLo
   };
 }
 
-/** Returns the lines of the plan. Those that begin with `!` need consent. */
+/**
+ * Returns the plan's lines about lost connections to this machine. Lines that begin with `!` need consent.
+ */
 export function hostLossLines({ disallowed, blocks, unused, unclear, vanishing }: HostLosses): string[] {
   const entries = [...new Set(disallowed.map(({ port }) => port.port))].sort((a, b) => a - b).map((port) =>
     `port:${port}`
@@ -149,7 +166,10 @@ export function hostLossLines({ disallowed, blocks, unused, unclear, vanishing }
   ];
 }
 
-/** Returns lines that name each chain with what it will drop, and the commands that open it. */
+/**
+ * Returns lines that name each firewall chain, the connections that it will drop, and the commands that allow
+ * them.
+ */
 function firewallLines(blocks: readonly Block[]): string[] {
   return adviceFor(blocks).flatMap(({ blocks, where, rest, commands }) => [
     `! ${where} will drop the services' connections to this machine's ${

@@ -1,21 +1,27 @@
-/** Finds the places in which a service's settings and files name this machine. Proxies often keep their upstreams in a volume. */
+/**
+ * Finds the places where a service's settings and files mention this machine. Files are searched too, because
+ * reverse proxies often store their upstreams in a volume.
+ */
 
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { openPath } from "../../../../compose/project_path.ts";
 
-/** Maximum number of files and directories that are opened for one mount. Those nearest to its root come first. */
+/** Maximum number of files and directories that are opened per mount. The search is breadth-first. */
 export const MAX_SEARCHED_ENTRIES = 1_000;
-/** Maximum number of them in one directory, so that a directory with uploads does not hide the others. */
+/**
+ * Maximum number of entries that are searched per directory, so that a directory full of uploads does not use
+ * up the whole limit.
+ */
 const MAX_ENTRIES_PER_DIRECTORY = 200;
-/** Maximum size of a file that is searched, and of all such files of one mount, bytes. */
+/** Maximum size of a searched file, in bytes. `MAX_SEARCHED_BYTES` limits the total per mount. */
 export const MAX_SEARCHED_FILE_BYTES = 1 << 20;
 export const MAX_SEARCHED_BYTES = 16 << 20;
-/** Directories with many files and no settings. */
+/** Directories that are not searched, because they have many files and no configuration. */
 const SKIPPED = [".git", "node_modules"];
 /** Matches a port that is configured apart from its host, such as `DB_PORT=5432` or `"port": 5432`. */
 const SEPARATE_PORT = /port\W{1,6}(\d{1,5})\b/gi;
 
-/** A text that a service reads. */
+/** A piece of a service's configuration: a variable, its command or a file's content. */
 export interface Setting {
   /** Where the user finds the text, such as "the variable DB_HOST of web", or a path. */
   place: string;
@@ -26,7 +32,10 @@ export interface Setting {
 export interface Mention {
   place: string;
   host: string;
-  /** The port that follows the host, or else all ports that are configured apart from a host. */
+  /**
+   * The port that follows the host. If there is none, all ports that are configured separately, such as by
+   * `DB_PORT=5432`.
+   */
   ports: number[];
   /** Whether a port follows the host. */
   isExact: boolean;
@@ -43,7 +52,10 @@ export function settingsOf({ name, template }: Service): Setting[] {
   ];
 }
 
-/** Returns the mentions of `hosts` in settings that belong together, so that one can have the host and another the port. */
+/**
+ * Finds mentions of `hosts` in a group of related settings. One setting may have the host, and another the
+ * port.
+ */
 export function mentionsIn(settings: readonly Setting[], hosts: readonly string[]): Mention[] {
   if (hosts.length === 0) return [];
   const names = hosts.map((host) => RegExp.escape(host)).join("|");
@@ -63,7 +75,10 @@ export function mentionsIn(settings: readonly Setting[], hosts: readonly string[
   ));
 }
 
-/** Returns the mentions of `hosts` in a file, or in the small files of a directory. `root` is a real path. Skips symbolic links, and what cannot be read. */
+/**
+ * Finds mentions of `hosts` in a file, or in the small files of a directory tree. `root` must be free of
+ * symbolic links. Skips links and unreadable files.
+ */
 export async function mentionsAt(root: string, hosts: readonly string[]): Promise<Mention[]> {
   const mentions: Mention[] = [];
   const paths = [root];

@@ -1,7 +1,8 @@
 /**
- * Compares what can connect in Docker with what will be able to connect after a migration. Changes nothing.
- * published_ports.ts compares the visitors, and host_ports.ts the connections of the services to this machine, for which mentions.ts finds
- * signs. externals.ts rejects external networks and volumes with settings that would be lost.
+ * Compares the network connections that work in Docker with those that will work after a migration. Changes
+ * nothing. published_ports.ts checks incoming connections. host_ports.ts checks connections from the services
+ * to this machine, using evidence from mentions.ts. externals.ts rejects external networks and volumes whose
+ * settings would be lost.
  */
 
 import { DEFAULT_SUBNET } from "../../../../../agent/cluster/subnets/core/ranges.ts";
@@ -46,19 +47,22 @@ import {
   visitorLines,
 } from "./published_ports.ts";
 
-/** Position of the first address of a workload in its subnet, after the network's own and the gateway. */
+/** Offset of the first workload address in a node's subnet, after the network address and the gateway. */
 const FIRST_WORKLOAD = 2;
 const NO_FIREWALL: Firewall = { chains: [], nftablesConf: "" };
 
-/** The command, and what it has found in Docker. */
+/** The migrating command, and the state that it found in Docker. */
 interface Migration extends Deployment {
-  /** The projects that stop. */
+  /** All Docker projects that the migration stops. */
   all: readonly DockerProject[];
   docker: DockerState;
   networks: readonly DockerNetwork[];
 }
 
-/** Returns the part of the question, and of the result of `--json`, about the connections that a migration changes. */
+/**
+ * Returns the part of the confirmation prompt, and of the `--json` result, about the connections that a
+ * migration changes.
+ */
 export async function planReachability(
   plans: readonly Planned[],
   migration: Migration,
@@ -75,7 +79,8 @@ export async function planReachability(
       unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
     );
   const firewall = isLocal ? await readFirewall().catch(unknown("the firewall", NO_FIREWALL)) : NO_FIREWALL;
-  // Whoever cannot read the data directory cannot read the firewall either.
+  // The default subnet is a harmless fallback: a user who cannot read the data directory cannot read the
+  // firewall rules either.
   const { subnet } = await subnetsInUse({ dataDir: migration.options.dataDir }).catch(() => ({
     subnet: DEFAULT_SUBNET,
   }));
@@ -87,7 +92,7 @@ export async function planReachability(
     }
   }
   const losses = hostLosses(clients, {
-    // A workload on another machine is an ordinary client of this one.
+    // If the workloads will run on another machine, they are ordinary remote clients of this one.
     ports: isLocal ? await remainingPorts(machine, migration) : [],
     allowedPorts: rootAccess(migration)?.allowedPorts() ?? [],
     vanishingAddresses: migration.networks
@@ -137,7 +142,7 @@ function activeServices({ application }: MovePlan): Service[] {
   return application.services.filter(({ isDisabled }) => !isDisabled);
 }
 
-/** Reports whether the rules for workloads will stand between a service and this machine. */
+/** Whether the firewall rules for workloads will apply to a service's connections to this machine. */
 function hasOwnNetwork({ template }: Service): boolean {
   return !["host", "none"].includes(template!.networkMode) && !template!.internal;
 }
@@ -146,7 +151,10 @@ function addressesOf({ NetworkSettings }: DockerContainer): string[] {
   return Object.values(NetworkSettings?.Networks ?? {}).flatMap(({ IPAddress }) => IPAddress || []);
 }
 
-/** Collects the signs that a service connects to this machine: in its settings, in its files, and in the kernel's connection table. */
+/**
+ * Collects evidence that a service connects to this machine, from its settings, its files and the kernel's
+ * connection table.
+ */
 async function clientOf(
   service: Service,
   { move, machine }: { move: MovePlan; machine: MachinePorts },
@@ -179,7 +187,10 @@ async function clientOf(
   return { name: `${move.application.name}/${service.name}`, link, uses };
 }
 
-/** Returns the ports of other programs, and of the containers that stay in Docker. Workloads reach published ports without `node allow`. */
+/**
+ * Returns the listening ports of other programs, and of the containers that stay in Docker. Excludes the
+ * ports that the cluster itself serves, because workloads reach published ports without `node allow`.
+ */
 async function remainingPorts(
   { listeners }: MachinePorts,
   { all, docker, api, action }: Migration,

@@ -1,4 +1,4 @@
-/** Decides for which visitors a migration closes or opens the published ports. Without I/O. */
+/** Determines for which clients a migration from Docker closes or opens the published ports. Does no I/O. */
 
 import { hostPortsOf, tcpPort } from "../../../../../agent/spec/ports.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -23,7 +23,7 @@ export interface Forwarding {
   containerPort: number;
 }
 
-/** What changes for visitors. */
+/** The published ports that a migration closes or opens to outside clients. */
 export interface VisitorChanges {
   closed: Block[];
   opened: OpenedPort[];
@@ -41,7 +41,10 @@ export function forwardingsOf(containers: readonly DockerContainer[]): Forwardin
   );
 }
 
-/** Returns the place of a running container in its first network with a gateway on this machine; undefined if it has none. */
+/**
+ * Returns a running container's bridge and address in its first network that has a gateway on this machine,
+ * or undefined if there is none.
+ */
 export function linkOf(
   { NetworkSettings }: DockerContainer,
   interfaces: Site["interfaces"],
@@ -52,7 +55,10 @@ export function linkOf(
   }
 }
 
-/** Compares who reaches the ports of the `containers` that stop with who will reach those of the services. `workload` is an IPv4 address that a workload could have. */
+/**
+ * Compares who can reach the published ports of the Docker `containers` with who will reach the ports of the
+ * migrated services. `workload` is a sample IPv4 address of a workload.
+ */
 export function visitorChanges(
   services: readonly Service[],
   { containers, ...machine }: {
@@ -65,7 +71,7 @@ export function visitorChanges(
   const forwardings = forwardingsOf(containers);
   const all = services.flatMap(({ template }) => {
     const { publish, ports, ownPorts } = template!;
-    // The ports of URLs count only if Docker has served them, as it does for Traefik.
+    // The proxy's shared ports 80 and 443 count only if Docker published them too, as it does for Traefik.
     const proxied = Object.keys(ports).map(Number)
       .filter((port) => ownPorts.includes(port) || forwardings.some(({ hostPort }) => hostPort === port));
     return [...publish.map(hostPortsOf), ...proxied.map((port) => tcpPort(port))];
@@ -79,7 +85,9 @@ export function visitorChanges(
   return { closed: changes.flatMap(({ closed }) => closed), opened: changes.flatMap(({ opened }) => opened) };
 }
 
-/** Returns the lines of the plan. Those that begin with `!` need consent. */
+/**
+ * Returns the plan's lines about published ports that close or open. Lines that begin with `!` need consent.
+ */
 export function visitorLines({ closed, opened }: VisitorChanges): string[] {
   const sentences = (changes: readonly OpenedPort[], state: string) =>
     Array.from(Map.groupBy(changes, portsText), ([ports, group]) => {
