@@ -11,12 +11,15 @@ export function numberOf(key: string): number {
   return Number(/^(\d{1,15})-/.exec(key)?.[1] ?? 0);
 }
 
-/** Returns the key of the part of a revision that stays after its failure. It has the same number; `digest` tells such parts apart. */
+/**
+ * Returns the key of a partial revision: the part of a revision that remains after its rollout has failed.
+ * The key has the same number as the full revision, and `digest` distinguishes different parts of it.
+ */
 export function partialKey(revision: string, digest: string): string {
   return revisionKey(numberOf(revision), `part${digest}`);
 }
 
-/** Reports whether a key is one of {@linkcode partialKey}. */
+/** Returns whether a revision key belongs to a partial revision; see {@linkcode partialKey}. */
 export function isPartial(key: string): boolean {
   return key.includes("-part");
 }

@@ -30,7 +30,7 @@ export interface PlannedDestination {
    * The workload's own domains, outside the cluster's base domain. Empty for a replica, because its domains belong to the service.
    */
   domains: readonly string[];
-  /** Milliseconds since the epoch. */
+  /** Creation time of the workload, in milliseconds since the Unix epoch. */
   createdAtMs: number;
   hostPort: number;
   /**
@@ -38,7 +38,10 @@ export interface PlannedDestination {
    * replica, because the port belongs to its service.
    */
   ownsPort: boolean;
-  /** Set if only the rules of its service lead to the workload. */
+  /**
+   * Set if the workload has no host name of its own, and can only be reached through its service's routing
+   * rules.
+   */
   isHidden?: boolean;
 }
 
@@ -49,9 +52,9 @@ export interface PlannedRoute extends PlannedDestination {
   fallbacks: readonly RouteTarget[];
   /** Whether the workload speaks HTTP/2. */
   isHttp2: boolean;
-  /** Milliseconds; 0 means the proxy's default. */
+  /** Response timeout, in milliseconds. 0 means the proxy's default. */
   responseTimeoutMs: number;
-  /** Milliseconds; 0 means the proxy's default. */
+  /** Idle timeout, in milliseconds. 0 means the proxy's default. */
   idleTimeoutMs: number;
 }
 
@@ -67,21 +70,27 @@ export interface PlannedOutage extends PlannedDestination {
   isReachable: boolean;
   /** Exit code of the workload's last run, if it has ended. */
   exitCode: number | undefined;
-  /** Time of the workload's next restart, milliseconds since the epoch; 0 if unknown. */
+  /** Time of the workload's next restart, in milliseconds since the Unix epoch; 0 if unknown. */
   restartAtMs: number;
-  /** Whether requests wait for it; see `Availability`. */
+  /**
+   * Whether the outage is temporary, so that requests wait for the workload instead of failing; see
+   * `Availability`.
+   */
   isSwitching: boolean;
 }
 
 /** A published port of one workload. */
 interface PlannedPort {
   id: string;
-  /** Milliseconds since the epoch. */
+  /** Creation time of the workload, in milliseconds since the Unix epoch. */
   createdAtMs: number;
   mapping: PublishedMapping;
-  /** Instances that get connections, in order of preference: that of this node first, then by rank. */
+  /** Instances that get connections, in order of preference: the local instance first, then by rank. */
   targets: ServedPort["targets"];
-  /** Whether its service serves or is switching. */
+  /**
+   * Whether the workload's service is serving or only temporarily unavailable, so that new connections should
+   * wait for it.
+   */
   isAwaited: boolean;
 }
 
@@ -94,7 +103,7 @@ interface Plan {
   replica?: PlannedReplica;
 }
 
-/** What is planned for an application, or for a workload that belongs to none. */
+/** The routes, outages and services of one route group, which is an application or a standalone workload. */
 export interface PlannedGroup extends ServicePlan {
   routes: readonly PlannedRoute[];
   outages: readonly PlannedOutage[];
@@ -104,9 +113,11 @@ const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
 /**
- * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on live nodes, or else the unhealthy ones,
- * with the local instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}. The results
- * are in groups that do not depend on each other: one for each application, and one for each other workload.
+ * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on
+ * live nodes or, if there are none, the unhealthy instances. The local instance comes first.
+ *
+ * {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}. The results are divided
+ * into independent route groups: one per application, and one per standalone workload.
  */
 export class RoutePlan {
   readonly #selfId: string;
@@ -116,30 +127,36 @@ export class RoutePlan {
   readonly #unattended?: (id: string) => Instance | undefined;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #onInvalid?: (id: string, error: unknown) => void;
-  /** Ids of the workloads that were reported to it. */
+  /** Ids of the workloads that have already been reported to `onInvalid`. */
   readonly #invalid = new Set<string>();
   readonly #plans = new Map<string, Plan>();
-  /** Ids of the workloads by group, with the group's result unless that is outdated. */
+  /**
+   * For each route group, the ids of its workloads and the cached plan. The plan is absent while it is
+   * outdated.
+   */
   readonly #groups = new Map<string, { ids: Set<string>; planned?: PlannedGroup }>();
-  /** Groups that have changed since {@linkcode takeChanged}. */
+  /** Route groups that have changed since the last call of {@linkcode takeChanged}. */
   #changed = new Set<string>();
   /** Ids of the workloads with published ports. */
   readonly #publishers = new Set<string>();
-  /** Groups of the ports from which `#published` was chosen. */
+  /** Route groups that `#published` was computed from. A change in one of them invalidates that cache. */
   #publishingGroups: ReadonlySet<string> = new Set();
   readonly #touched = new Set<string>();
   #isChanged = false;
   #routes: readonly PlannedRoute[] | undefined = NOTHING.routes;
   #published: readonly ServedPort[] | undefined;
 
-  /** `presumed` returns the instance that counts while the index has none. `onInvalid` is called once for a workload with invalid domains or ports. */
+  /**
+   * `presumed` returns the instance to route to while the instance index has none for a workload. `onInvalid`
+   * is called once for each workload with invalid domains or ports.
+   */
   constructor(
     options: {
       selfId: string;
       instances: InstanceIndex;
       serving: Serving;
       switching?: SwitchingView;
-      /** Returns the instance that gets requests although its agent is away. */
+      /** Returns the instance of a workload that gets requests although its node's agent is down. */
       unattended?: (id: string) => Instance | undefined;
       presumed?: (id: string) => Instance | undefined;
       onInvalid?: (id: string, error: unknown) => void;
@@ -159,7 +176,10 @@ export class RoutePlan {
     this.#touched.add(id);
   }
 
-  /** Must be called after a change of an application's rules, or of its replicas that receive requests. */
+  /**
+   * Must be called after a change of an application's routing rules, or of the set of its replicas that
+   * receive requests.
+   */
   servingChanged(application: string): void {
     this.#outdate(applicationGroup(application));
   }
@@ -206,25 +226,30 @@ export class RoutePlan {
     if (this.#publishingGroups.has(key)) this.#published = undefined;
   }
 
-  /** Returns the keys of the groups that have changed or ended since the last call. */
+  /** Returns the keys of the route groups that have changed or were removed since the last call. */
   takeChanged(): Set<string> {
     const changed = this.#changed;
     this.#changed = new Set();
     return changed;
   }
 
-  /** Returns the keys of all groups. */
+  /** Returns the keys of all route groups. */
   groups(): IteratorObject<string> {
     return this.#groups.keys();
   }
 
-  /** Returns the key of a workload's group; undefined if nothing is planned for it. */
+  /**
+   * Returns the key of a workload's route group; undefined if the workload has no routes, outages or ports.
+   */
   groupOf(id: string): string | undefined {
     const plan = this.#plans.get(id);
     return plan && (plan.replica === undefined ? id : applicationGroup(plan.replica.application));
   }
 
-  /** Returns what is planned for a group, ordered by id and host port; nothing for an unknown one. The result is cached until a change. */
+  /**
+   * Returns the plan of a route group, ordered by workload id and host port. The plan of an unknown group is
+   * empty. The result is cached until a change.
+   */
   group(key: string): PlannedGroup {
     const group = this.#groups.get(key) ?? { ids: new Set<string>() };
     if (group.planned !== undefined) return group.planned;
@@ -246,7 +271,10 @@ export class RoutePlan {
     return this.#serving.has(application, id);
   }
 
-  /** Returns the id of a replica's service, `APPLICATION/SERVICE`; for another workload, its own id. */
+  /**
+   * Returns the id of a replica's service, `APPLICATION/SERVICE`. For a standalone workload, returns the
+   * workload's id.
+   */
   ownerOf(id: string): string {
     return ownerOf(id, this.#plans.get(id)?.replica);
   }
@@ -307,7 +335,8 @@ export class RoutePlan {
       isHealthy: false,
       isAwaited: this.#isAwaited(id),
     });
-    // The kernel of a node whose agent is away still forwards.
+    // Keep the published ports pointing at the instance, because a node's kernel still forwards packets while
+    // its agent is down.
     const published = this.#ports(best, isPastStart(best.state) ? [best] : []);
     return whole({ outages, routes: [], published, replica });
   }
@@ -339,12 +368,18 @@ export class RoutePlan {
     return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
   }
 
-  /** Reports whether requests would wait for an absent agent to wake an instance, so that other replicas should get them. */
+  /**
+   * Returns whether an instance is sleeping on a node whose agent is down. Nothing can wake such an instance,
+   * so other replicas should get the requests.
+   */
   #awaitsAgent({ nodeId, state }: Instance): boolean {
     return state.status === "sleeping" && !this.#instances.isLive(nodeId);
   }
 
-  /** Returns the published ports of a workload, which lead to its `routed` instances; none if its node has sent invalid ones. */
+  /**
+   * Returns the published ports of a workload, with the `routed` instances as their targets. Returns none if
+   * the workload's node has published invalid ports.
+   */
   #ports(
     { state: { id, sourceRequest, createdAtMs } }: Instance,
     routed: readonly Instance[],
@@ -392,17 +427,22 @@ function whole(plan: Plan): Plan {
   return replica === undefined && routes.length + outages.length + published.length === 0 ? NOTHING : plan;
 }
 
-/** Returns an instance that no node has any more as one that is being stopped, so that nothing leads to its address. */
+/**
+ * Marks an instance that no longer exists on any node as stopping, so that no traffic is sent to its address.
+ */
 function asReplaced(instance: Instance | undefined): Instance | undefined {
   return instance && { ...instance, state: { ...instance.state, status: "stopping" } };
 }
 
-/** Returns the key of an application's group. No workload has such an id. */
+/** Returns the key of an application's route group. The key never collides with a workload id. */
 function applicationGroup(application: string): string {
   return `${application}/`;
 }
 
-/** Returns the application whose group has this key; undefined for another group. */
+/**
+ * Returns the name of the application whose route group has this key; undefined for the group of a standalone
+ * workload.
+ */
 export function applicationOf(key: string): string | undefined {
   return key.endsWith("/") ? key.slice(0, -1) : undefined;
 }

@@ -8,27 +8,27 @@ export interface PlannedReplica extends ServiceReplica {
   /** Index of the replica within its service, from 1. */
   slot: number;
   isSticky: boolean;
-  /** Milliseconds since the epoch. */
+  /** Creation time of the replica, in milliseconds since the Unix epoch. */
   createdAtMs: number;
   domains: readonly string[];
   /** Host ports for HTTP. */
   hostPorts: readonly number[];
   /** Subset of `hostPorts` that the service uses exclusively. */
   ownPorts: readonly number[];
-  /** Set if its request has routes. */
+  /** Set if the replica's spawn request has routing rules. */
   hasRules?: boolean;
-  /** Set unless its service is down; see `Availability`. */
+  /** Set if the replica's service is serving or only temporarily unavailable; see `Availability`. */
   isAwaited?: boolean;
 }
 
 /** Route from a service's host names on one host port to the replicas that receive the requests. */
 export interface PlannedService {
-  /** `APPLICATION/SERVICE`. Unlike a workload's id, it is not part of host names. */
+  /** Id of the service, `APPLICATION/SERVICE`. Unlike a workload's id, it is not part of host names. */
   id: string;
   /** First labels of the service's host names below the base domain (`LABEL.BASE_DOMAIN`). */
   aliases: readonly string[];
   domains: readonly string[];
-  /** Creation time of the service's oldest replica, milliseconds since the epoch. */
+  /** Creation time of the service's oldest replica, in milliseconds since the Unix epoch. */
   createdAtMs: number;
   hostPort: number;
   isSticky: boolean;
@@ -41,9 +41,9 @@ export interface PlannedService {
   isStandby: boolean;
   /** Replicas that receive the requests, in order of their slots. `id` is the workload id. */
   replicas: readonly { id: string; slot: number }[];
-  /** Ids of those replicas that have routes, of the newest revision first; absent if there are none. */
+  /** Ids of the replicas that have routing rules, newest revision first. Absent if there are none. */
   ruledIds?: readonly string[];
-  /** Set if requests wait whenever none of the replicas has a route. */
+  /** Set if requests should wait, instead of failing, while none of the replicas has a route. */
   isSwitching?: boolean;
 }
 
@@ -101,8 +101,9 @@ function hasSharedPort({ hostPorts, ownPorts }: PlannedReplica): boolean {
 }
 
 /**
- * Returns the first label of a service's host name below the base domain. Names of applications and workloads contain no `--`, so it
- * is none of them, and no label of another application.
+ * Returns the first label of a service's host name below the base domain. The label contains `--`, which is
+ * not allowed in the names of applications and workloads. It therefore cannot collide with those names, or
+ * with a label of another application.
  */
 export function serviceLabel(application: string, service: string): string {
   return `${application}--${service.toLowerCase().replaceAll(/[^a-z0-9-]/g, "-")}`;
@@ -152,19 +153,25 @@ export type ServingRevision =
   & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith" | "halted">>
   & Partial<Pick<AppRecord, "isRemoving">>;
 
-/** Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count. */
+/**
+ * Returns the ids of the replicas that a rollout selects to receive requests. Added replicas count until the
+ * rollout is done, and drained replicas are excluded while it is rolling.
+ */
 export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
   const ids = new Set(phase === "done" ? servingIds : [...servingIds, ...addedIds]);
   return phase === "rolling" ? ids.difference(new Set(drainedIds)) : ids;
 }
 
 interface Selection {
-  /** Whether no replica receives requests yet; see `AppRollout.is_withheld`. */
+  /**
+   * Whether the application is not exposed yet, so that no replica receives requests; see
+   * `AppRollout.is_withheld`.
+   */
   isWithheld: boolean;
   opensWith: string;
   isRemoving: boolean;
   ids: ReadonlySet<string>;
-  /** Replicas that an update has stopped, and that no rollback wants back. */
+  /** Replicas that an update has stopped, except for replicas that a rollback needs again. */
   halted: AppRollout["halted"];
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
@@ -199,19 +206,24 @@ export class Serving {
       before.halted.length !== after.halted.length || before.ids.symmetricDifference(after.ids).size > 0;
   }
 
-  /** Reports whether the serving revision has replicas of a service, and its application is not being removed. */
+  /**
+   * Returns whether the serving revision has replicas of a service, and the application is not being removed.
+   */
   isWanted({ application, service }: { application: string; service: string }): boolean {
     const selection = this.#selections.get(application);
     return selection !== undefined && !selection.isRemoving && selection.services.has(service);
   }
 
-  /** Reports whether an update has stopped a later instance of a replica than this one. */
+  /** Returns whether an update has stopped a newer generation of the same replica. */
   hasHaltedLater({ id, generation, sourceRequest }: WorkloadState): boolean {
     const { halted = [] } = this.#selections.get(sourceRequest?.replica?.application ?? "") ?? {};
     return halted.some((each) => each.id === id && each.generation > generation);
   }
 
-  /** Reports whether an application is moving in, and that can still be undone. */
+  /**
+   * Returns whether an application is hidden from clients because its migration from Docker can still be
+   * rolled back.
+   */
   isWithheld(application: string): boolean {
     const { isWithheld = false, opensWith = "" } = this.#selections.get(application) ?? {};
     return isWithheld && !this.#selections.get(opensWith)?.revision;
@@ -226,11 +238,12 @@ export class Serving {
   }
 
   /**
-   * Returns the replicas that receive a service's requests: the healthy replicas; if there are none, the running ones; otherwise
-   * all. If the rollout has selected any replicas of this group, returns only the selected ones.
+   * Returns the replicas that receive a service's requests: the healthy replicas; if there are none, the
+   * running replicas; otherwise all replicas. If the rollout has selected any of these candidates, returns
+   * only the selected replicas.
    *
-   * Returns an empty list if the service was removed or scaled to zero, even while its old replicas are running, and while the
-   * application is withheld.
+   * Returns an empty list while the application is not exposed yet, or if the service was removed or scaled
+   * to zero, even while its old replicas are running.
    */
   choose<T extends ServiceReplica>(application: string, replicas: readonly T[]): readonly T[] {
     if (this.#selections.get(application)?.isWithheld) return [];

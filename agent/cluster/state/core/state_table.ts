@@ -29,37 +29,57 @@ import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDiges
 import { isForeign, isRefused } from "./tags.ts";
 import { VersionSummary } from "./liveness/version_summary.ts";
 
-/** Reachability of a node as seen by this one. A `stale` node is alive according to membership, but sends no heartbeats. */
+/**
+ * Reachability of a node as seen by the local node. A `stale` node is alive according to gossip membership,
+ * but sends no heartbeats.
+ */
 export type Life = "live" | "stale" | "failed" | "left";
 
 /** This node's knowledge about another node. */
 export interface NodeView {
   readonly id: string;
   member: ClusterMember;
-  /** "foreign" is a node that runs the Go original, or a stock Serf agent. */
+  /** "foreign" is a node that runs the upstream Go implementation, or a stock Serf agent. */
   kind: "hypercore" | "foreign";
   life: Life;
-  /** Monotonic time of the last message from the node, in milliseconds. It can be long ago unless this node watches that one. */
+  /**
+   * Monotonic time of the last message from the node, in milliseconds. It can be long ago, unless the local
+   * node is one of the node's watchers.
+   */
   heardMs: number;
-  /** Time of the last one that came by gossip, and so has reached its watchers too; absent if there was none. */
+  /**
+   * Time of the node's last message that arrived by gossip, which the node's watchers have therefore received
+   * too. Undefined if there was none.
+   */
   gossipedMs: number | undefined;
-  /** Time at which a watcher had last heard from it, by that watcher's latest doubt; absent if there was none. */
+  /**
+   * When a watcher last heard from the node, according to the latest report of missing heartbeats. Absent if
+   * there was no such report.
+   */
   reportedMs?: number;
-  /** While it is unreachable: the latest time at which it is known to have been reachable. */
+  /** For an unreachable node, the latest time at which it is known to have been reachable. */
   lastAliveMs?: number;
-  /** Time from which the node counts as failed, at or shortly after its detection; undefined while it is live, and after a graceful leave. */
+  /**
+   * Time from which the node counts as failed, at or shortly after the detection of the failure. Undefined
+   * while the node is live, and after a graceful leave.
+   */
   deadMs: number | undefined;
   /** Last known state; absent if unknown. */
   state: KnownState | undefined;
   /** Whether `state` is the node's latest state. False after a change of `life`, until the node has confirmed the version. */
   isCurrent: boolean;
-  /** Whether its latest heartbeat has said that its link passes only small packets. */
+  /** Whether the node's latest heartbeat reported that its link passes only small packets. */
   hasBadLink?: boolean;
-  /** While it has a bad link: when its probe of the link has last passed. Its heartbeats since then do not show that it has served. */
+  /**
+   * For a node with a bad link, the time at which its link probe last passed. Later heartbeats do not prove
+   * that the node was able to serve.
+   */
   linkWorkedMs?: number;
-  /** Hash of its known state at the latest change of `life`, until a heartbeat has confirmed a state. */
+  /**
+   * Hash of the node's known state when `life` last changed. Cleared once a heartbeat has confirmed a state.
+   */
   formerHash?: KnownState["hash"];
-  /** What the node contributes to the table's {@linkcode VersionSummary}. */
+  /** The node's contribution to the digest in the table's {@linkcode VersionSummary}. */
   summand: number;
 }
 
@@ -79,7 +99,7 @@ export type Outcome =
   | { kind: "missing"; since: StateVersion | undefined }
   | { kind: "refused"; reason: string };
 
-/** Latest known states of all other nodes, as published by each of them. */
+/** The latest known published state of every other node. */
 export class StateTable {
   readonly #selfId: string;
   readonly #verifier: StateVerifier | undefined;
@@ -134,7 +154,8 @@ export class StateTable {
   }
 
   /**
-   * Adds or updates a member. Returns undefined for this node, and for a new member if the table is full ({@linkcode MAX_STATES}).
+   * Adds or updates a member. Returns undefined for the local node, and for a new member if the table is full
+   * ({@linkcode MAX_STATES}).
    */
   member(member: ClusterMember, nowMs: number): NodeView | undefined {
     if (member.id === this.#selfId) return undefined;
@@ -224,7 +245,8 @@ export class StateTable {
       publicKey: state.header.publicKey,
     }) ?? "unsigned";
     if (typeof verdict === "object") return refuse(verdict.refused);
-    // It may be that of a clone, and would outrank all that the node announces later. A fetch goes to the node's own address.
+    // Fetch a new incarnation from the node's own address instead of trusting gossip. The gossiped state may
+    // come from a clone, and would supersede everything that the real node announces later.
     if (via === "event" && old !== undefined && old.incarnation !== given.incarnation) {
       return { kind: "missing", since: undefined };
     }
@@ -234,8 +256,8 @@ export class StateTable {
   }
 
   /**
-   * Reports whether an update is a complete state with a valid signature of its node, which need not be in the table.
-   * Always true if signatures are not verified.
+   * Returns whether an update is a complete state with a valid signature of the publishing node, which need
+   * not be in the table. Always true if signatures are not verified.
    */
   isAuthentic(update: StateUpdate): boolean {
     if (this.#verifier === undefined) return true;
@@ -253,14 +275,17 @@ export class StateTable {
     return verdict === "verified";
   }
 
-  /** Applies the state of a node that runs the Go original. Such a state is always complete and unsigned. */
+  /**
+   * Applies the state of a node that runs the upstream Go implementation. Such a state is always complete and
+   * unsigned.
+   */
   applyForeign(nodeId: string, given: NodeStateResponse): Outcome {
     const view = this.#nodes.get(nodeId);
     if (view === undefined) return refuse("it does not come from a member");
     if (view.kind !== "foreign") return refuse("that member speaks a newer protocol");
     const next = this.#next(create(StateUpdateSchema, { state: given }), undefined);
     if (typeof next === "string") return refuse(next);
-    // The original does not sign its states.
+    // The upstream Go implementation does not sign its states.
     const { header } = next.state;
     const claim = { nodeId, bytes: new Uint8Array(), header, signature: "", publicKey: new Uint8Array() };
     const verdict = this.#verifier?.verify(claim) ?? "unsigned";

@@ -48,7 +48,10 @@ export class StateTracker {
   readonly #whole = new Set<string>();
   /** Latest announced state version that this node still has to fetch, by node id. */
   readonly #missed = new Map<string, StateVersion>();
-  /** Differences that have overtaken an earlier one, by node id. Without them, most nodes of a large cluster would fetch each burst of changes. */
+  /**
+   * Deltas that arrived before an earlier delta that they depend on, by node id. Without this buffer, most
+   * nodes of a large cluster would have to fetch the state after each burst of changes.
+   */
   readonly #early = new Map<string, StateUpdate[]>();
   readonly #notedMs = new Map<string, number>();
   /**
@@ -85,7 +88,7 @@ export class StateTracker {
     return this.#hasJoined && this.#context.knowsLiveNodes;
   }
 
-  /** Whether the first fetch of all states is over, successful or not. */
+  /** Whether the first fetch of all states has finished, successfully or not. */
   get hasFetchedAll(): boolean {
     return this.#hasJoined;
   }
@@ -152,7 +155,10 @@ export class StateTracker {
     this.versionExists(beat);
   }
 
-  /** Fetches a node's state if it is older than a version that the node or another one has named. */
+  /**
+   * Schedules a fetch of a node's state if the local copy is older than a version that any node has
+   * announced.
+   */
   versionExists(beat: Heartbeat): void {
     const missing = this.#context.table.compare(beat);
     if (missing === undefined) return;
@@ -203,7 +209,10 @@ export class StateTracker {
     }
   }
 
-  /** Repeats failed fetches without their backoff, because a link is repaired. */
+  /**
+   * Retries failed fetches from these nodes immediately, skipping the backoff. Called when a bad link has
+   * recovered.
+   */
   retryNow(nodeIds: Iterable<string>): void {
     for (const nodeId of nodeIds) {
       if (this.#fetches.failures(nodeId) === 0) continue;
@@ -212,7 +221,10 @@ export class StateTracker {
     }
   }
 
-  /** Fetches a node's state unless that is under way. Reports whether a fetch has failed or is overdue. */
+  /**
+   * Starts a fetch of a node's state unless one is already pending or running. Returns whether a fetch from
+   * the node has failed or is overdue.
+   */
   isUnresponsive(nodeId: string): boolean {
     if (!this.#fetches.has(nodeId)) this.#need(nodeId, true);
     return this.#fetches.failures(nodeId) > 0 ||
@@ -246,7 +258,8 @@ export class StateTracker {
     if (known === undefined || isOlder(known, version)) this.#missed.set(nodeId, versionOf(version));
     const before = known ?? this.#context.table.get(nodeId)?.state;
     if (before && version.incarnation > before.incarnation && this.#fetches.failures(nodeId) > 0) {
-      // The backoff was for the agent's previous run. It could outlast this one, whose return would then go unnoticed.
+      // The node's agent has restarted, so reset the backoff. Otherwise, the new run might end before the
+      // next fetch, and the restart would go unnoticed.
       this.#fetches.satisfied(nodeId);
       this.#need(nodeId, false);
     }
@@ -261,8 +274,8 @@ export class StateTracker {
     const { table, selfId, own, wallMs } = this.#context;
     const nodeId = update.state?.node?.id ?? "";
     if (nodeId === selfId) {
-      // The update may be from an earlier run of this node, when its clock was ahead. Other nodes then reject the current state as
-      // older.
+      // Check whether the update is newer than this node's own state. It can be from an earlier run whose
+      // clock was ahead, and other nodes would then reject the current state as outdated.
       const { incarnation, version } = update.state!;
       const isAhead = incarnation > own.at.incarnation ||
         (incarnation === own.at.incarnation && version > own.at.version);
@@ -339,7 +352,7 @@ export class StateTracker {
       this.#all.dueMs = Infinity;
       return;
     }
-    // After a failure another node is asked.
+    // Each retry asks a different node.
     const nodeId = others[(this.#firstAsked + all.attempts) % others.length];
     this.#all = { dueMs: Infinity, askedMs: nowMs, nodeId, attempts: this.#all.attempts + 1 };
     this.#context.emit({ kind: "fetch-all", nodeId });

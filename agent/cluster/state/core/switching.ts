@@ -5,10 +5,16 @@ import { type Instance, type InstanceIndex, isRoutable } from "./instances.ts";
 import { MAX_SWITCH_MS } from "./limits.ts";
 import type { Serving } from "./service_plan.ts";
 
-/** Time after its start in which an agent learns of the switches that began before it, milliseconds. */
+/**
+ * How long after startup an agent takes to learn about services that were already temporarily unavailable, in
+ * milliseconds.
+ */
 export const CATCH_UP_MS = 30_000;
 
-/** Clients wait for a service that is `switching`: it has served, and is expected back. One that is `down` refuses them at once. */
+/**
+ * Availability of a service. `switching` means temporarily unavailable: the service has served before and is
+ * expected back, so clients wait for it. If a service is `down`, clients are rejected immediately.
+ */
 export type Availability = "serving" | "switching" | "down";
 
 export interface SwitchingOptions {
@@ -16,38 +22,47 @@ export interface SwitchingOptions {
   serving: Serving;
   /** Reports whether a workload has a tombstone. */
   isStopped: (id: string) => boolean;
-  /** Returns the instance of a workload that gets requests although its agent is away. */
+  /** Returns the instance of a workload that gets requests although its node's agent is down. */
   unattended: (id: string) => Instance | undefined;
-  /** Reports whether another node is about to start a workload that only unreachable nodes have. */
+  /** Returns whether another node is about to start a workload that exists only on unreachable nodes. */
   failsOverSoon: (id: string) => boolean;
 }
 
-/** A service of an application, or a workload that belongs to none. */
+/** A service of an application, or a standalone workload. */
 interface Service {
   /** `APPLICATION/SERVICE`, or the workload's id. */
   key: string;
   availability: Availability;
-  /** Ids of its workloads, including those in `served`. */
+  /** Ids of the service's workloads, including the workloads in `served`. */
   ids: readonly string[];
-  /** The instances that served last, and those to which a rollback would return. Empty while it is down. */
+  /**
+   * The instances that most recently served, and the instances that a rollback would restore. Empty while the
+   * service is down.
+   */
   served: readonly Instance[];
 }
 
-/** What the plans of routes and networks read of {@linkcode Switching}. */
+/** The availability queries that the route plan and the network plan use. */
 export type SwitchingView = Pick<Switching, "availabilityOf" | "lastServed">;
 
 /**
- * Decides for which services requests and new connections wait (rule 7g in docs/development/rules.md). A service that is down stays
- * so until it serves. Times are monotonic milliseconds.
+ * Decides which services are only temporarily unavailable, so that requests and new connections wait for them
+ * (rule 7g in docs/development/rules.md). A service that is down stays down until it serves again. Times are
+ * monotonic, in milliseconds.
  */
 export class Switching {
   readonly #options: SwitchingOptions;
   readonly #byKey = new Map<string, Service>();
   readonly #byId = new Map<string, Service>();
-  /** The services that are switching, with the times at which they are given up, earliest first. */
+  /**
+   * The temporarily unavailable services, each with the time at which it will count as down, earliest first.
+   */
   readonly #deadlines = new Map<Service, number>();
   readonly #touched = new Set<Service>();
-  /** The services that may have served before this agent started. Empty after `#caughtUpMs`. */
+  /**
+   * The services for which it is not yet known whether they served before this agent started. Cleared after
+   * the startup period.
+   */
   readonly #unknown = new Set<Service>();
   #caughtUpMs?: number;
 
@@ -60,7 +75,10 @@ export class Switching {
     return this.#byId.get(id)?.availability ?? "down";
   }
 
-  /** Returns a workload as it last served, while its service is switching. That keeps its names and ports if no node has it. */
+  /**
+   * While a workload's service is temporarily unavailable, returns the instance of the workload that last
+   * served. This preserves the workload's names and ports even if no node has it.
+   */
   lastServed(id: string): Instance | undefined {
     const service = this.#byId.get(id);
     return service?.availability === "switching"
@@ -79,13 +97,17 @@ export class Switching {
     this.#byId.set(id, service);
     service.ids = [...service.ids, id];
     if (before === undefined) return;
-    // An update has made an application of the workload.
+    // The workload has changed its service, because an update has turned a standalone workload into an
+    // application.
     before.ids = before.ids.filter((each) => each !== id);
     before.served = before.served.filter(({ state }) => state.id !== id);
     this.#touched.add(before);
   }
 
-  /** Marks all services that may be switching, after a change of a rollout or of what a failover needs. */
+  /**
+   * Marks all services that may be temporarily unavailable for re-evaluation. Called after a change of a
+   * rollout, or of the preconditions for a failover.
+   */
   reconsider(): void {
     for (const service of [...this.#deadlines.keys(), ...this.#unknown]) this.#touched.add(service);
   }
@@ -123,12 +145,15 @@ export class Switching {
     return service;
   }
 
-  /** Presumes that a service has served if a rollout has succeeded with it, and another workload if it has run before. */
+  /**
+   * Infers whether a service served before this agent started. An application's service has served if it was
+   * part of a successful rollout. A standalone workload has served if it has run before.
+   */
   #presumeServed(service: Service): void {
     const { instances, serving } = this.#options;
     const [first] = service.ids.flatMap((id) => instances.of(id));
     const replica = first?.state.sourceRequest?.replica;
-    // The rollout may arrive later.
+    // Leave the service undecided, because its rollout record may arrive later.
     if (replica !== undefined && !serving.isWanted(replica)) return;
     this.#unknown.delete(service);
     if (first === undefined || service.served.length > 0) return;
@@ -164,7 +189,8 @@ export class Switching {
     const replica = last.sourceRequest?.replica;
     if (replica === undefined ? isStopped(last.id) : !serving.isWanted(replica)) return false;
     const present = ids.filter((id) => !this.#isMissing(id, served));
-    // The controller starts a missing replica. Any other workload is missing only while a mirror takes over.
+    // A missing replica is expected back, because the application's controller restarts it. A missing
+    // standalone workload is expected back only if it is mirrored, because a mirror may be taking over.
     if (present.length === 0) return replica !== undefined || last.mirrored;
     if (served.some(({ state }) => !present.includes(state.id) && this.#isSelected(state))) return true;
     return present.some((id) => {
@@ -173,7 +199,10 @@ export class Switching {
     });
   }
 
-  /** Reports whether no node has a workload any more. A dead node from which it has failed over does not count. */
+  /**
+   * Returns whether a workload no longer exists on any node. Ignores a dead node from which the workload has
+   * already failed over.
+   */
   #isMissing(id: string, served: Service["served"]): boolean {
     const { instances } = this.#options;
     const lastOn = served.find(({ state }) => state.id === id)?.nodeId;
@@ -197,10 +226,14 @@ export class Switching {
   }
 }
 
-/** Reports whether an instance that does not serve is starting, or is interrupted without being stopped or crashing again and again. */
+/**
+ * Returns whether an instance that is not serving is expected to serve soon. This is the case if it is
+ * starting, or is about to be restarted after a first crash. It is not the case if the instance was stopped
+ * on request or is crash-looping.
+ */
 function isAboutToServe(state: WorkloadState): boolean {
   const { status, health, restartAtMs, changedAtMs } = state;
   if (status !== "backing-off") return status === "starting" || health === "starting";
-  // Both times are from the clock of its node.
+  // The two times can be compared, because both come from the clock of the instance's node.
   return !hasReason(state, "stopped-on-request") && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
 }

@@ -2,7 +2,10 @@ import { FORMATS } from "../../../../runtime/lib/formats.ts";
 
 /** Names of the agents' Serf tags. All members can read the values of the tags. */
 export const TAG = {
-  /** Protocol version of the agent; absent for nodes that run the Go original and for stock Serf agents. */
+  /**
+   * Protocol version of the agent. Absent for nodes that run the upstream Go implementation and for stock
+   * Serf agents.
+   */
   protocol: "hc",
   /** Node id. */
   id: "id",
@@ -12,23 +15,40 @@ export const TAG = {
   hopPort: "hp",
   /** "1" if the agent reschedules standalone workloads of failed nodes. All agents reschedule replicas of applications. */
   respawn: "respawn",
-  /** "1" if the agent has its own certificate authority. All agents order certificates if the cluster has one. */
+  /**
+   * "1" if a certificate authority is configured on this agent itself. If one is configured for the cluster,
+   * all agents order certificates.
+   */
   certificates: "acme",
   /** "1" if the agent has a program that answers DNS challenges. */
   dnsChallenges: "acme-dns",
-  /** Id of the node's store of votes on volumes. */
+  /** Id of the store in which the node keeps its votes on the state of volumes. */
   voter: "vt",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
-  /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
+  /**
+   * "1" while `node remove` is draining the node. Published only in the node's signed state, so that knowing
+   * the gossip key is not enough to set it.
+   */
   removing: "hc.removing",
-  /** The node's standing in the elections for the way in, as JSON. It too is only in the signed state. */
+  /**
+   * The node's status in the elections for the ingress, as JSON. Published only in the node's signed state.
+   */
   entry: "hc.entry",
-  /** Whose logs the node has; see `agent/scheduling/logs/log_tag.ts`. Only in the signed state. */
+  /**
+   * Which workloads' logs the node stores; see `agent/scheduling/logs/log_tag.ts`. Published only in the
+   * node's signed state.
+   */
   logs: "hc.logs",
-  /** The node's conditions, separated by commas; absent without any. Only in the signed state. */
+  /**
+   * The node's fault conditions, separated by commas; absent if there are none. Published only in the node's
+   * signed state.
+   */
   conditions: "hc.conditions",
-  /** Digests of the agent's flags that win over the cluster's settings, as `NAME=DIGEST&…`; absent without any. Only in the signed state. */
+  /**
+   * Digests of the agent's flags that override cluster settings, as `NAME=DIGEST&…`; absent if there are
+   * none. Published only in the node's signed state.
+   */
   settings: "hc.settings",
 } as const;
 
@@ -37,39 +57,55 @@ export const PROTOCOL_VERSION = String(FORMATS.protocol);
 
 /** Names of Serf user events and queries. */
 export const GOSSIP = {
-  /** Query of the Go original. Both the query and its responses contain a `ClusterMessage`. */
+  /** Query of the upstream Go implementation. Both the query and its responses contain a `ClusterMessage`. */
   query: "hypercore_query",
-  /** State broadcast of the Go original: fragments of a `NodeStateResponse`. */
+  /** State broadcast of the upstream Go implementation, which contains fragments of a `NodeStateResponse`. */
   stateBroadcast: "hypercore_state_broadcast",
   /** A `hypercore.v1.StateUpdate` relative to the previous version. */
   stateDelta: "hypercore_state_delta",
-  /** A query for the log of a removed workload, by id or name. Each agent responds, with an empty payload if it has none. */
+  /**
+   * A query for the log of a removed workload, by id or name. Every agent responds, with an empty payload if
+   * it does not have the log.
+   */
   findLog: "hypercore_find_log",
   /** A `hypercore.v1.Heartbeat`. */
   heartbeat: "hypercore_heartbeat",
-  /** A `hypercore.v1.Doubt`. */
+  /** A `hypercore.v1.Doubt`, which reports that a node's heartbeats are missing. */
   doubt: "hypercore_doubt",
   /** A record that a node has written, encrypted for members; see `agent/cluster/records/record_sync.ts`. */
   record: "hypercore_record",
-  /** An event that only its node knows of, encrypted for members; see `agent/cluster/state/shared_events.ts`. */
+  /**
+   * A cluster event that only one node has observed, encrypted for members; see
+   * `agent/cluster/state/shared_events.ts`.
+   */
   event: "hypercore_event",
 } as const;
 
-/** User events that Serf's push/pull need not repeat. Nodes find what they have missed by comparing digests, at lower cost. */
+/**
+ * User events that Serf's push/pull sync need not resend. Nodes find what they have missed by comparing
+ * digests, at lower cost.
+ */
 export const TRANSIENT_EVENTS = [GOSSIP.stateDelta, GOSSIP.heartbeat, GOSSIP.doubt];
 
-/** The messages that a deploy causes, whose loss digests reveal; see `SerfConfig.sentToAll`. Doubts and heartbeats are not among them: they must get round a broken link at once. */
+/**
+ * Events that are sent directly to all members; see `SerfConfig.sentToAll`. These are the events that a
+ * deploy causes, and digests reveal if one is lost. Doubts and heartbeats are not included, because they must
+ * be relayed around a broken link immediately.
+ */
 export const SENT_TO_ALL = [GOSSIP.stateDelta, GOSSIP.record];
 
 /**
- * Reports whether a member runs the Go original or is a stock Serf agent. Such members support gossip queries, but not the calls
- * between Hypercore agents.
+ * Returns whether a member runs the upstream Go implementation or is a stock Serf agent. Such members support
+ * gossip queries, but not the calls between Hypercore agents.
  */
 export function isForeign({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
   return tags[TAG.protocol] === undefined;
 }
 
-/** Reports whether a member runs an agent with another protocol. It stays in gossip, but its calls and states are refused. */
+/**
+ * Returns whether a member's agent uses an incompatible protocol version. Such a member stays in gossip, but
+ * its calls and states are rejected.
+ */
 export function isRefused({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
   return !isForeign({ tags }) && tags[TAG.protocol] !== PROTOCOL_VERSION;
 }
@@ -80,7 +116,10 @@ export function hopPortOf({ tags }: { tags: Readonly<Record<string, string>> }):
   return Number.isInteger(port) && port > 0 && port <= 65_535 ? port : undefined;
 }
 
-/** Reports whether a node gives up its copies, votes and backups, and must get no new ones. */
+/**
+ * Returns whether a node is being removed from the cluster. Such a node is handing over its volume copies,
+ * votes and backups, and must not get new ones.
+ */
 export function isBeingRemoved(
   { header }: { header?: { tags?: Readonly<Record<string, string>> } },
 ): boolean {

@@ -40,7 +40,10 @@ export function spawnRequest(init: Omit<Partial<VmSpawnRequest>, "$typeName"> = 
   return create(VmSpawnRequestSchema, { ...base, ...init });
 }
 
-/** Returns a revision in which the replica with this id receives requests. It has no replicas of other services than these. */
+/**
+ * Returns a revision in which the replica `id` receives requests. The revision has replicas only for
+ * `servingServices`.
+ */
 export function servingRevision(id: string, servingServices = ["web"]): ServingRevision {
   return { serving: "1-a", servingIds: [id], servingServices };
 }
@@ -81,7 +84,7 @@ export function core(id: string, options: Partial<ClusterCoreOptions> = {}): Clu
 /** Initial time of test clocks, in milliseconds. */
 export const START_MS = 1_000_000;
 
-/** Stored requests that all nodes of a test share, as if records were replicated at once. */
+/** Stored spawn requests that all nodes of a test share, as if records were replicated instantly. */
 export class SharedRequests implements StoredRequests {
   readonly nodes = new Map<string, StoredNode>();
   /** Templates of replicas, by workload id. */
@@ -133,7 +136,10 @@ export class Bench {
   readonly cores = new Map<string, ClusterCore>();
   readonly members = new Map<string, ClusterMember>();
   readonly requests = new SharedRequests();
-  /** Complete requests by workload id; by default those in the states. */
+  /**
+   * Complete spawn requests by workload id. A workload without an entry uses the request in its published
+   * state.
+   */
   readonly wholeRequests = new Map<string, VmSpawnRequest>();
   /** All effects emitted so far, except events, direct messages and changes of `requests`, with the id of the node that emitted each. */
   readonly log: { nodeId: string; effect: ClusterEffect }[] = [];
@@ -144,11 +150,11 @@ export class Bench {
    * power.
    */
   refuses = true;
-  /** What mirrors answer about any workload. */
+  /** The report that the fake mirrors return for every workload. */
   mirrors: Omit<MirrorReport, "id"> = { idleMs: Infinity, hasMajority: true };
-  /** Ids of the nodes whose hop ports accept connections. */
+  /** Ids of the nodes whose proxies accept connections from other nodes. */
   readonly proxies = new Set<string>();
-  /** Total size of all events, bytes. */
+  /** Total size of all events, in bytes. */
   eventBytes = 0;
   readonly #queue: (() => void)[] = [];
 
@@ -270,7 +276,7 @@ export class Bench {
   }
 }
 
-/** Returns the size of a workload's state, bytes. */
+/** Returns the encoded size of a workload's state, in bytes. */
 export function sizeOf(state: WorkloadState): number {
   return toBinary(WorkloadStateSchema, state).length;
 }

@@ -13,13 +13,13 @@ import type { Tombstones } from "./tombstones.ts";
 const MAX_WAITS = 8;
 
 /**
- * Enforces tombstones: ends local instances of permanently stopped workloads, and publishes a tombstone again if another live node
- * still has an instance.
+ * Enforces tombstones: stops local instances of permanently stopped workloads, and republishes a tombstone if
+ * another live node still has an instance.
  */
 export class TombstoneWatch {
   readonly tombstones: Tombstones;
   readonly #context: CoreContext;
-  /** Scheduled times for ending local instances of stopped workloads, by workload id. */
+  /** Scheduled times for stopping the local instances of workloads that have a tombstone, by workload id. */
   readonly #endings = new Map<string, number>();
   /**
    * Scheduled times for republishing tombstones, by workload id. A tombstone is republished if another live node still has an instance
@@ -52,7 +52,8 @@ export class TombstoneWatch {
     const { wallMs, touched, own } = this.#context;
     let isNew = false;
     for (const tombstone of tombstones) {
-      // It ends this node's instance, however old it is by this node's clock.
+      // If this node still has the workload, accept the tombstone even if it has expired by the local clock,
+      // so that the instance is stopped.
       if (own.workloads.has(tombstone.id) && Number(tombstone.stoppedAtMs) + TOMBSTONE_MS <= wallMs) {
         this.tombstones.expectReturn(tombstone.id);
       }
@@ -64,8 +65,8 @@ export class TombstoneWatch {
   }
 
   /**
-   * Schedules or cancels the actions for a workload's tombstone: ending the local instance, and republishing the tombstone if another
-   * node still has an instance.
+   * Schedules or cancels the actions for a workload's tombstone: stopping the local instance, and
+   * republishing the tombstone if another node still has an instance.
    */
   check(id: string): void {
     this.#deadline.changed();
@@ -90,8 +91,8 @@ export class TombstoneWatch {
   }
 
   /**
-   * Performs the actions that are due: removes expired tombstones, ends local instances of stopped workloads, and republishes
-   * tombstones that other nodes have missed.
+   * Performs the actions that are due: removes expired tombstones, stops local instances of workloads with a
+   * tombstone, and republishes tombstones that other nodes have missed.
    */
   tick(): void {
     const { nowMs, wallMs, instances, own } = this.#context;
@@ -109,7 +110,7 @@ export class TombstoneWatch {
       this.#conflicts.delete(id);
       const buried = this.tombstones.get(id);
       if (buried === undefined || instances.forbidden(id).length === 0) continue;
-      // Published again with the current time, because other nodes reject an expired tombstone.
+      // Republish the tombstone with the current time, because other nodes reject an expired tombstone.
       this.tombstones.miss(id);
       this.stop(id, buried.tombstone.generation);
     }
