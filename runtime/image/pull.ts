@@ -27,7 +27,10 @@ import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
 const MAX_PARALLEL_DOWNLOADS = 4;
-/** Maximum number of attempts at a pull whose registry fails while other nodes, which may have the image, do not answer. */
+/**
+ * Maximum number of attempts at a pull. A pull is retried only if the registry has failed, and another node
+ * that may have the image did not respond.
+ */
 const MAX_ATTEMPTS = 3;
 
 /** Shared dependencies of all pulls of a store. */
@@ -81,7 +84,10 @@ export function pullImage(
   }, options.signal);
 }
 
-/** Begins like {@linkcode pullImage}, and throws its errors, but ends before the layers and stores no image. */
+/**
+ * Checks that an image has a variant for this platform. Runs the first steps of {@linkcode pullImage} and
+ * throws the same errors, but downloads no layers and registers no image.
+ */
 export function checkPlatform(
   context: PullContext,
   reference: Reference,
@@ -159,7 +165,10 @@ class Pull {
     checkConfig(config, { image: image.name, host: this.context.host, selected: image });
   }
 
-  /** Whether the registry has failed and another node has not answered, so that another attempt may get the image from that node. */
+  /**
+   * Whether another attempt may succeed, because the registry has failed and a node that may have the image
+   * did not respond.
+   */
   get isRetryable(): boolean {
     return this.#source.isRetryable;
   }
@@ -186,7 +195,8 @@ class Pull {
           isSparse: from.onlyMembers,
         },
       });
-    // The variant that other nodes have comes first. A loaded index can list others, which no registry has either.
+    // Prefer the variant that other nodes already have. The index of a loaded image can list further variants
+    // that exist neither on a node nor in a registry.
     const onlyMembers = this.#source.isFromMembers(top.digest);
     const selected = await select({ onlyMembers }).catch((error) => {
       if (!onlyMembers || this.request.signal.aborted) throw error;
@@ -234,7 +244,7 @@ class Pull {
     }, { signal });
   }
 
-  /** Downloads a configuration without a report of the progress. */
+  /** Downloads an image configuration without reporting progress. */
   async #config(config: Descriptor, from: { onlyMembers: boolean }): Promise<Uint8Array> {
     await this.#source.findPart(config.digest, from);
     await this.#fetch(config, new BlobProgress(config.digest, config.size, { now: this.context.now }));
@@ -263,7 +273,10 @@ class ImageSource {
   readonly #image: { reference: Reference; signal: AbortSignal };
   /** Digests of the blobs that were read at least partially from another node. */
   readonly #fromMembers = new Set<string>();
-  /** Results of the searches among other nodes, the latest last. Each knows only the blobs that it was made for. */
+  /**
+   * Results of the searches for blobs on other nodes, oldest first. Each result covers only the blobs that
+   * were searched for.
+   */
   readonly #searches: MemberBlobs[] = [];
   #hasRegistryFailed = false;
   /** Registry endpoint that returned the most recently read manifest or index. */
@@ -275,8 +288,9 @@ class ImageSource {
   }
 
   /**
-   * Returns the manifest or index to which the reference refers. Tags are always resolved by the registry, and digests unless another
-   * node has the image in the same repository.
+   * Returns the manifest or index to which the image reference refers. A tag is always resolved by the
+   * registry. A digest is fetched from another node if one has the image in the same repository, and
+   * otherwise from the registry.
    */
   async top(): Promise<Document> {
     const { digest, tag } = this.#image.reference;
@@ -293,8 +307,8 @@ class ImageSource {
   }
 
   /**
-   * Finds other nodes that have an index, manifest or configuration, if the reference has a digest. With `onlyMembers`, throws
-   * `not-found` if there is none.
+   * Searches other nodes for an index, manifest or configuration, if the image reference has a digest. With
+   * `onlyMembers`, throws `not-found` if no node has it.
    */
   async findPart(digest: string, { onlyMembers }: { onlyMembers: boolean }): Promise<void> {
     const { digest: top, name } = this.#image.reference;
@@ -405,7 +419,7 @@ class ImageSource {
   }
 }
 
-/** Minimum interval between progress reports of a blob, milliseconds. */
+/** Minimum interval between the progress reports for one blob, in milliseconds. */
 const REPORT_INTERVAL_MS = 100;
 const RATE_WINDOW_MS = 1_000;
 
@@ -431,8 +445,8 @@ export class BlobProgress {
   }
 
   /**
-   * Sets the number of received bytes. Set `isEarlier` if an earlier, interrupted pull received them, so that they do not count
-   * toward the rate.
+   * Sets the number of received bytes. Set `isEarlier` if the bytes come from an earlier, interrupted pull,
+   * so that they do not count toward the transfer rate.
    */
   bytes(bytes: number, options: { isEarlier?: boolean } = {}): void {
     const nowMs = this.options.now();
@@ -466,10 +480,16 @@ export class BlobProgress {
   }
 }
 
-/** Maximum size of a layer, bytes; more than any known registry accepts. Beyond the limit, the pull fails. */
+/**
+ * Maximum size of a layer in bytes, which is more than any known registry accepts. A larger layer makes the
+ * pull fail.
+ */
 export const MAX_LAYER_BYTES = 128 * 2 ** 30;
 
-/** Assumed space of a layer with its unpacked files, as a multiple of its blob. Manifests do not tell it. */
+/**
+ * Estimated disk space for a layer and its unpacked files, as a multiple of the blob's size. Manifests do not
+ * state the unpacked size.
+ */
 const UNPACKED_FACTOR = 4;
 
 /**

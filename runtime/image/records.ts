@@ -74,11 +74,12 @@ export interface ImageToRegister extends Pick<SelectedImage, "indexes" | "manife
 }
 
 /**
- * Creates or updates containerd's record of an image. Before that, stores the indexes and the manifest, and adds labels that
- * protect the image's configuration, layers and snapshot from garbage collection.
+ * Creates or updates containerd's record of an image. Before that, stores the indexes and the manifest, and
+ * adds labels that protect the image's configuration, layers and snapshot from garbage collection.
  *
- * If the name referred to another version, that one is kept under its digest. Workloads and earlier revisions of applications may need
- * it, and of a loaded image there may be no other copy.
+ * If the name referred to another version, the old version is kept under its digest. Workloads and earlier
+ * revisions of applications may still need the old version, and if it was loaded from an archive, there may
+ * be no other copy.
  */
 export async function registerImage(
   image: ImageToRegister,
@@ -115,20 +116,20 @@ export async function registerImage(
       },
     });
   await store(image.manifest, manifestLabels(parsed));
-  // Innermost first, so that each index refers to existing content.
+  // Store the innermost index first, so that each index refers to existing content.
   for (const index of image.indexes.toReversed()) {
     await store(index, { "containerd.io/gc.ref.content.m.0": index.next.digest });
   }
   await syncBlobNames(client, signal);
   const top = image.indexes[0] ?? image.manifest;
   const target = { mediaType: top.mediaType, digest: top.digest, size: BigInt(top.bytes.length) };
-  // containerd drops labels without a value.
+  // A loaded image ends up without an origin label, because containerd drops labels whose value is empty.
   const record = { name: image.name, target, labels: { [ORIGIN_LABEL]: image.isPulled ? "pulled" : "" } };
   if (await createImage(client, record, signal)) return;
   const { image: previous } = await client.images.get({ name: image.name }, { signal });
   const { target: replaced, labels } = previous!;
   if (replaced!.digest === target.digest) {
-    if (image.isPulled) return; // if it was loaded, it still counts as loaded
+    if (image.isPulled) return; // an image that was loaded stays marked as loaded
   } else {
     const { registry, repository } = parseReference(image.name);
     const name = `${registry}/${repository}@${replaced!.digest}`;
@@ -162,8 +163,9 @@ function manifestLabels(manifest: Manifest): Record<string, string> {
 }
 
 /**
- * Returns containerd's records of the images with this digest in a repository, such as `docker.io/library/nginx`. Those of other
- * repositories do not count: digests are no secrets, so anyone could run a private image under a name that is permitted.
+ * Returns containerd's records of the images with this digest in a repository, such as
+ * `docker.io/library/nginx`. Images in other repositories are ignored: digests are not secret, so otherwise
+ * anyone could run a private image under a permitted name.
  */
 export async function recordsOfVersion(
   client: ContainerdClient,
@@ -175,24 +177,39 @@ export async function recordsOfVersion(
 }
 
 /**
- * Label of the images that {@linkcode removeUnusedImages} may delete: `pulled` from a registry, or a version of a loaded image that
- * a later one has `replaced`. Loaded images and those of other containerd clients have no such label, because no registry may have
- * them. The latest build of a service needs none. An earlier one, which a recovery loads before its revision, gets it with its first use.
+ * Label that marks the images which {@linkcode removeUnusedImages} may delete. The value is `pulled` for an
+ * image from a registry, and `replaced` for an old version of a loaded image.
+ *
+ * Loaded images and the images of other containerd clients have no such label, because they may not exist in
+ * any registry. The latest build of a service can be deleted without the label. An earlier build, which a
+ * recovery loads before the revision that needs it, gets the label when it is first used.
  */
 const ORIGIN_LABEL = "hypercore.engine/origin";
-/** Label that is set only to update a record. */
+/**
+ * Dummy label. Setting it makes containerd refresh the update time of an image record, which serves as the
+ * time of last use.
+ */
 const USED_LABEL = "hypercore.engine/used";
-/** Minimum time since the last use of an image before it is deleted, milliseconds. By then, its workload or revision is known. */
+/**
+ * Minimum time since an image was last used before it may be deleted, in milliseconds. By then, the workload
+ * or revision that needs the image is known.
+ */
 export const KEPT_IMAGE_MS = 120_000;
 
 export interface RemoveUnusedOptions {
-  /** Called before each deletion. Returns which images may be deleted now; undefined if enough have been. */
+  /**
+   * Called before each deletion. Returns a predicate for the images that may be deleted now, or undefined if
+   * enough images have been deleted.
+   */
   findGarbage: () => Promise<((image: StoredImage) => boolean) | undefined>;
   nowMs: () => number;
   signal?: AbortSignal;
 }
 
-/** Updates the records of images. The time of that update counts as their last use, which thus survives a restart of the agent. */
+/**
+ * Marks images as used by updating their containerd records. A record's update time counts as the image's
+ * last use, so that time survives a restart of the agent.
+ */
 export async function touchImages(
   client: ContainerdClient,
   { isUsed, signal }: { isUsed: (image: StoredImage) => boolean; signal?: AbortSignal },
@@ -200,7 +217,8 @@ export async function touchImages(
   for (const image of (await client.images.list({}, { signal })).images) {
     const { name, target } = image;
     if (!(isDeletable(image) || isBuilt(name)) || !isUsed(stored(image))) continue;
-    // Any other image keeps its labels, because a load may have replaced it meanwhile.
+    // Set only one label, so that the origin label is not overwritten if a load has replaced the image
+    // meanwhile. An earlier build that has no origin label yet gets one.
     const [label, value] = isDeletable(image) ? [USED_LABEL, "1"] : [ORIGIN_LABEL, "replaced"];
     const request = {
       image: { name, target, labels: { [label]: value } },
@@ -211,8 +229,9 @@ export async function touchImages(
 }
 
 /**
- * Deletes images, the least recently used first, and returns their names. Keeps those that were used in the last
- * {@linkcode KEPT_IMAGE_MS}. `used` has the times of uses that {@linkcode touchImages} has not stored yet, by digest.
+ * Deletes unused images, least recently used first, and returns their names. Keeps the images that were used
+ * within the last {@linkcode KEPT_IMAGE_MS}. `used` maps digests to the times of use that {@linkcode
+ * touchImages} has not stored yet.
  */
 export async function removeUnusedImages(
   client: ContainerdClient,
@@ -222,10 +241,12 @@ export async function removeUnusedImages(
     Math.max(updatedAt === undefined ? 0 : timestampMs(updatedAt), used.get(target!.digest) ?? 0);
   const removed: string[] = [];
   for (;;) {
-    // Asked again each time, because a deletion can take long, and images can be used or replaced meanwhile.
+    // Ask again before each deletion, because a deletion can take long, and images can be used or replaced
+    // meanwhile.
     const isGarbage = await findGarbage();
     if (isGarbage === undefined) break;
-    // A use in the future stems from a clock that was wrong.
+    // The absolute difference is used because a time of use far in the future comes from a clock that was
+    // wrong.
     const unused = (await client.images.list({}, { signal })).images.filter(isDeletable).filter((image) =>
       Math.abs(nowMs() - usedAtMs(image)) > KEPT_IMAGE_MS && isGarbage(stored(image))
     );

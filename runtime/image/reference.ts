@@ -7,7 +7,10 @@ import { RuntimeError } from "../lib/errors.ts";
 export const MAX_REFERENCE_LENGTH = 512;
 const MAX_NAME_LENGTH = 255;
 
-/** Registry in the names of the images that applications build. It is never contacted: only nodes have these images. */
+/**
+ * Placeholder registry host in the names of the images that are built for applications. This host is never
+ * contacted, because these images exist only on nodes.
+ */
 export const BUILT_REGISTRY = "hypercore.internal";
 
 /** A parsed image reference. */
@@ -110,7 +113,10 @@ export function repositoryOf({ registry, repository }: Reference): string {
   return `${registry}/${repository}`;
 }
 
-/** Reports whether the canonical name of an image has this {@linkcode repositoryOf}. Accepts names of any form. */
+/**
+ * Reports whether a canonical image name belongs to a repository, as {@linkcode repositoryOf} returns it.
+ * Does not throw for a malformed name.
+ */
 export function isInRepository(name: string, repository: string): boolean {
   return name.startsWith(`${repository}:`) || name.startsWith(`${repository}@`);
 }
@@ -135,7 +141,10 @@ export function parseRegistry(text: string): string {
   );
 }
 
-/** Reports whether a reference names a built image, or that of a sent path. */
+/**
+ * Reports whether a reference names an image that exists only in the cluster: a build, or an image that
+ * carries the files of a deployed path.
+ */
 export function isBuilt(reference: string): boolean {
   return reference.startsWith(`${BUILT_REGISTRY}/`);
 }

@@ -30,12 +30,14 @@ import {
   withRetries,
 } from "./retry.ts";
 
-/** Default stall timeout: time without received data after which a connection counts as lost, milliseconds. */
+/**
+ * Default stall timeout: how long a connection may receive no data before it counts as lost, in milliseconds.
+ */
 const STALL_TIMEOUT_MS = 30_000;
-/** Maximum number of redirects of a request. With more, it fails. */
+/** Maximum number of redirects that a request follows before it fails. */
 const MAX_REDIRECTS = 5;
 const MANIFEST_HEADERS = { accept: [...INDEX_TYPES, ...MANIFEST_TYPES].join(", ") };
-/** Maximum size of a token response, bytes. */
+/** Maximum size of a token server's response, in bytes. */
 const MAX_TOKEN_BYTES = 1 << 20;
 /** Maximum number of cached tokens. There is one token per repository; when the cache is full, the oldest token is evicted. */
 export const MAX_CACHED_TOKENS = 256;
@@ -115,8 +117,8 @@ export class RegistryClient implements Disposable {
   }
 
   /**
-   * Fetches a manifest or index by tag or digest from the first endpoint that has it. `endpoint` is the one that has served the image's
-   * index; mirrors before it are skipped.
+   * Fetches a manifest or index by tag or digest from the first endpoint that has it. `endpoint` is the
+   * endpoint that served the image's index; the mirrors before it are skipped.
    */
   manifest(
     reference: Reference,
@@ -127,8 +129,9 @@ export class RegistryClient implements Disposable {
   }
 
   /**
-   * Returns the digest that a reference has there. Asks with HEAD, which registries do not count as a pull, and fetches the manifest if the
-   * answers name no digest. Throws `unavailable` without retries if no endpoint responds.
+   * Returns the digest to which the registry resolves a reference. Uses a HEAD request, which registries do
+   * not count as a pull, and fetches the manifest only if the response has no digest. Throws `unavailable`
+   * without retries if no endpoint responds.
    */
   async resolve(reference: Reference, signal?: AbortSignal): Promise<string> {
     const request = { method: "HEAD", headers: MANIFEST_HEADERS, signal };
@@ -145,7 +148,7 @@ export class RegistryClient implements Disposable {
           silence = error;
           continue;
         }
-        // If the refusal is not only about the method, the GET below reports it.
+        // The registry may just not support HEAD. If the error has another cause, the GET below reports it.
       }
       return (await this.manifest(reference, target, { signal })).digest;
     }
@@ -202,8 +205,9 @@ export class RegistryClient implements Disposable {
           what,
           wait: this.#wait,
           signal,
-          // If the server does not respond, it probably supports only plain HTTP. The next endpoint uses that, so this one is not
-          // retried. Neither is a mirror that timed out, because further timeouts would delay the pull for minutes.
+          // Skip retries in two cases. If a server does not respond to HTTPS, it probably supports only plain
+          // HTTP, which the next endpoint uses. If a mirror timed out, further timeouts would delay the pull
+          // for minutes.
           isFinal: ({ isAnswer, isStall }) =>
             endpoint.hasPlainAlternative && !isAnswer || endpoint.isMirror && isStall,
         });
@@ -297,8 +301,8 @@ export class RegistryClient implements Disposable {
     const url = new URL(reference.repository === "" ? base : `${base}${reference.repository}/${path}`);
     const tokenKey = `${endpoint.baseUrl}/${reference.repository}`;
     const cached = this.#tokens.get(tokenKey);
-    // A new token is used even if it has expired already, because some registries issue tokens with a very
-    // short lifetime.
+    // Expiry is checked only for cached tokens. A newly issued token is always used, because some registries
+    // issue tokens with a very short lifetime.
     let token = cached !== undefined && cached.expiresAtMs > Date.now() ? cached : undefined;
     for (let isFresh = false;;) {
       const exchange = await this.#follow(url, {
@@ -331,7 +335,10 @@ export class RegistryClient implements Disposable {
     }
   }
 
-  /** Throws `precondition` unless the server `from` may refer to the URL `to`. */
+  /**
+   * Throws `precondition` if the server at `from` is not allowed to send the client to the URL `to`, for
+   * example by a redirect.
+   */
   async #requireAllowed(
     from: URL,
     to: URL,
@@ -491,8 +498,8 @@ export function startOf(response: Response, wanted: number, what: string): numbe
 }
 
 /**
- * Returns a retryable error if a response's status denotes an overload or an outage, also the statuses above 511 of content delivery
- * networks. `server` names the sender in the error.
+ * Returns a retryable error if a response's status indicates an overload or an outage. That includes the
+ * non-standard statuses above 511 that CDNs use. `server` names the sender in the error.
  */
 function temporaryFailure({ status, headers }: Response, server: string): TransientError | undefined {
   if (status < 500 && status !== 408 && status !== 429) return undefined;
@@ -524,7 +531,7 @@ export function refusal(
       ? "the registry requires credentials"
       : isLogin || authorization === "password"
       ? "the registry rejected the credentials"
-      // Registries do not reveal which of these it is.
+      // Registries do not reveal whether the repository is missing or access is denied.
       : `the repository does not exist, or ${
         authorization === "anonymous" ? "needs a login" : "the credentials give no access to it"
       }`;

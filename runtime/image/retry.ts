@@ -14,7 +14,7 @@ export const MAX_ATTEMPTS = 3;
 export const MAX_BLOB_ATTEMPTS = 10;
 const FIRST_DELAY_MS = 250;
 const MAX_DELAY_MS = 15_000;
-/** Upper limit of the delay that a `Retry-After` header requests, milliseconds. */
+/** Maximum delay that a `Retry-After` header can impose, in milliseconds. */
 const MAX_RETRY_AFTER_MS = 60_000;
 
 /**
@@ -113,7 +113,7 @@ export class StallGuard implements Disposable {
   async guard<T>(promise: Promise<T>): Promise<T> {
     this.#timer ??= setInterval(this.#check, this.stallTimeoutMs / STALL_PARTS);
     this.#waiting++;
-    // Adds one interval, because the current one has already begun.
+    // Add one interval, because the timer's current interval has already begun.
     this.#partsLeft = STALL_PARTS + 1;
     try {
       return await promise;

@@ -24,7 +24,7 @@ export interface SaveContext {
   members?: ImageMembers;
 }
 
-/** An image by the digest of its index or manifest, and the name that it gets in the archive. */
+/** The image to save: the digest of its index or manifest, and the name to give it in the archive. */
 export interface SavedName {
   digest: string;
   name: string;
@@ -32,9 +32,10 @@ export interface SavedName {
 }
 
 /**
- * Yields an image as a tar archive of an OCI layout, with its digest unchanged. Of an index, includes the platforms that any node has.
- * A single manifest is also listed in the `manifest.json` that Docker's classic image store needs.
- * Never uses a registry. Throws `not-found` if no node has the image, or a part of it.
+ * Streams an image as a tar archive of an OCI layout, with the image's digest unchanged. For an index,
+ * includes every platform that some node has. A single manifest is also listed in the `manifest.json` that
+ * Docker's classic image store needs. Never contacts a registry. Throws `not-found` if the image or a part of
+ * it is on no node.
  */
 export async function* saveImage(context: SaveContext, image: SavedName): AsyncGenerator<Uint8Array> {
   const archive = pack();
@@ -72,20 +73,25 @@ class Save {
     }
   }
 
-  /** Adds an index or manifest, and all to which it refers. Returns whether that includes any manifest. */
+  /**
+   * Adds an index or manifest to the archive, with everything that it refers to. Returns whether any manifest
+   * was included.
+   */
   async #addTree({ bytes, digest, mediaType }: Document, depth: number): Promise<boolean> {
     const { name } = this.image;
     await this.#addBlob({ digest, size: bytes.length }, () => [bytes]);
     if (!INDEX_TYPES.includes(mediaType)) {
       const { config, layers } = parseManifest(bytes, name);
-      // An archive can have left the manifest of a platform without its blobs.
+      // Skip a platform whose blobs are missing. A loaded archive can contain a platform's manifest without
+      // the blobs.
       if (depth > 0 && !await this.#has(config.digest)) return false;
       for (const blob of [config, ...layers]) await this.#addBlob(blob, () => this.#verified(blob));
       return true;
     }
     let hasManifest = false;
     for (const entry of depth < MAX_INDEX_DEPTH ? parseIndex(bytes, name) : []) {
-      // Attestations are garbage once an image is loaded, and could vanish while they are read.
+      // Skip attestations. They are unreferenced once an image is loaded, so garbage collection could delete
+      // them while they are read.
       if (entry.platform?.os === "unknown") continue;
       const inner = await this.#document(entry.digest);
       if (inner !== undefined && await this.#addTree(inner, depth + 1)) hasManifest = true;
@@ -109,7 +115,8 @@ class Save {
   ): Promise<void> {
     const entry = this.archive.entry({ name, size, mtime: new Date(0) });
     const chunks = Readable.from(content, { objectMode: false });
-    // Before the pipeline destroys the entry, which would end the archive with an error that gives no reason.
+    // Pass the error to the archive before the pipeline destroys the entry. Otherwise the archive would fail
+    // with an error that gives no reason.
     chunks.once("error", (error) => this.archive.destroy(error));
     await pipeline(chunks, entry as unknown as NodeJS.WritableStream);
   }

@@ -20,7 +20,10 @@ export const MAX_DOCUMENTS = 16;
 export interface DocumentSource {
   document(descriptor: Descriptor): Promise<Document>;
   config(manifest: Manifest): Promise<Uint8Array>;
-  /** Whether it may have a manifest without its blobs. Docker and containerd export those of platforms that they have not pulled. */
+  /**
+   * Whether the source may contain a manifest without the manifest's blobs. Docker and containerd export such
+   * manifests for the platforms that they have not pulled.
+   */
   isSparse?: boolean;
 }
 

@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import type { KeyObject } from "node:crypto";
-// Not @sigstore/verify: 4.1.5 needs the keys of the transparency log for any bundle with an entry, and rejects cosign's P-384 signatures.
+// This module does not use @sigstore/verify, because version 4.1.5 needs the keys of the transparency log for
+// any bundle with a log entry, and rejects cosign's P-384 signatures.
 import { crypto, dsse } from "@sigstore/core";
 
 /** An unverified signature in cosign's format. Verify it with {@linkcode isSignedBy} before trusting its payload. */

@@ -18,11 +18,14 @@ import {
 } from "./signature.ts";
 import type { SignatureRule } from "./types.ts";
 
-/** Timeout of a search for signatures, milliseconds. */
+/** Timeout for finding an image's signatures in the registry, in milliseconds. */
 const SIGNATURE_TIMEOUT_MS = 60_000;
 /** Prefix of the containerd labels that cache an image's valid signatures, one per repository and key. */
 const LABEL = "hypercore.engine/signature.";
-/** Maximum size of a cached signature, bytes; containerd limits labels to 4,096 including their names. */
+/**
+ * Maximum size of a cached signature, in bytes. containerd limits a label to 4,096 bytes including the
+ * label's name.
+ */
 const MAX_KEPT_BYTES = 4_000;
 
 /** Context of {@linkcode checkSignatures}. */
@@ -119,7 +122,10 @@ class SignerSearch {
   }
 }
 
-/** Returns the prefix of the labels with the signatures from an image's repository. Others may have the same digest, unsigned. */
+/**
+ * Returns the prefix of the labels that cache the signatures from an image's repository. The prefix depends
+ * on the repository, because another repository may have the same digest without a signature.
+ */
 function labelPrefix({ reference }: SignedImage): string {
   return `${LABEL}${createHash("sha256").update(repositoryOf(reference)).digest("hex").slice(0, 32)}.`;
 }
@@ -228,7 +234,7 @@ class Search {
     this.#signal = signal;
   }
 
-  /** Fetches a page of referrers. Returns the digests of those that may be signatures. */
+  /** Fetches a page of referrers. Returns the digests of the referrers that may be signatures. */
   async referrers(
     fetch: () => Promise<FetchedManifest>,
   ): Promise<{ digests: string[]; nextPage?: string }> {

@@ -23,14 +23,14 @@ export interface Image {
   name: string;
   /** Digest of the index or manifest that the name refers to. */
   digest: string;
-  /** Size of the manifest, configuration and compressed layers for this platform, bytes. */
+  /** Size of the manifest, configuration and compressed layers for this platform, in bytes. */
   sizeBytes: number;
   createdAtMs: number;
   /** Platform, such as `linux/amd64`; empty if unknown. */
   platform: string;
 }
 
-/** An image, for the decision whether it is still needed. */
+/** The facts about an image that decide whether it is still needed. */
 export interface StoredImage extends Pick<Image, "name" | "digest"> {
   /** Whether the image was pulled, so that it can be pulled again. Otherwise, this node may have the only copy. */
   isPulled: boolean;
@@ -77,9 +77,15 @@ export interface ImageMembers {
   find(image: string, digests: readonly string[], options: FindOptions): Promise<MemberBlobs>;
 }
 
-/** Blobs of an image on other nodes, of those that {@linkcode ImageMembers.find} was asked for. */
+/**
+ * Access to an image's blobs on other nodes. Covers only the blobs that {@linkcode ImageMembers.find} was
+ * asked for.
+ */
 export interface MemberBlobs {
-  /** Whether a node has failed to answer or to send so far. It may only be busy. */
+  /**
+   * Whether some node has failed to respond or to send data so far. That node may only be busy, so a retry
+   * can help.
+   */
   readonly isIncomplete: boolean;
   /** Reports whether any other node has the complete blob. Throws only if the signal aborts. */
   has(digest: string): Promise<boolean>;
@@ -93,7 +99,10 @@ export interface MemberBlobs {
 export interface ReadOptions {
   offset: number;
   endBytes: number;
-  /** Reads an index or manifest only from nodes on which it is an image of this repository, such as `docker.io/library/nginx`. */
+  /**
+   * If set, an index or manifest is read only from nodes that have it as an image of this repository, such as
+   * `docker.io/library/nginx`.
+   */
   repository?: string;
   signal?: AbortSignal;
 }

@@ -15,7 +15,10 @@ import { addLabels } from "./content.ts";
 import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";
 
-/** Label of a layer's snapshot with the {@linkcode fingerprintOf} its files when they were unpacked. */
+/**
+ * Label of a layer's snapshot that stores the fingerprint of the files right after unpacking. See {@linkcode
+ * fingerprintOf}.
+ */
 const FINGERPRINT_LABEL = "hypercore.engine/fingerprint";
 
 export interface UnpackContext {
@@ -45,7 +48,10 @@ export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promi
   return context.chains.run(layer.chainId, () => unpackAlone(context, layer), { signal: context.signal });
 }
 
-/** Like {@linkcode unpackLayer}, but compares the blob with its diff id also if the snapshot exists, by unpacking it once more. */
+/**
+ * Like {@linkcode unpackLayer}, but verifies the blob against the diff id even if the snapshot already
+ * exists, by unpacking the blob once more.
+ */
 export function unpackUntrustedLayer(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
   const { client, snapshotter, chains, signal } = context;
   return chains.run(layer.chainId, async () => {
@@ -71,8 +77,8 @@ export function labelLayer(
 }
 
 /**
- * Returns the committed snapshot of a layer; undefined if there is none. Adds it to the lease first, so that it cannot be removed
- * afterwards.
+ * Returns the committed snapshot of a layer, or undefined if there is none. First adds the snapshot to the
+ * lease, so that garbage collection cannot remove it afterwards.
  */
 export async function findLayer(context: UnpackContext, chainId: string): Promise<Info | undefined> {
   const { client, snapshotter, leaseId, signal } = context;
@@ -105,7 +111,8 @@ async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promis
     });
   } catch (error) {
     if (isDiskFull(error) && context.reclaim !== undefined) {
-      // Nothing tells how many bytes and inodes the layer needs.
+      // Free as much disk space as possible, because the number of bytes and inodes that the layer needs is
+      // unknown.
       await context.reclaim("layers", Infinity);
       return await unpackAlone({ ...context, reclaim: undefined }, layer);
     }
@@ -114,14 +121,17 @@ async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promis
   }
 }
 
-/** Repairs a committed snapshot in place, because it cannot be removed while containers or other layers are based on it. */
+/**
+ * Repairs a committed snapshot if its files no longer match the fingerprint. The repair happens in place,
+ * because a snapshot cannot be removed while containers or other layers are based on it.
+ */
 async function repairIfDamaged(
   context: UnpackContext,
   layer: LayerToUnpack,
   fingerprint?: string,
 ): Promise<void> {
   const { client, snapshotter, signal } = context;
-  if (fingerprint === undefined) return; // another client has unpacked it
+  if (fingerprint === undefined) return; // no fingerprint: another containerd client unpacked this layer
   const dir = await committedDirectory(context, layer.chainId);
   if (dir === undefined || await fingerprintOf(dir, signal) === fingerprint) return;
   await withFiles(context, layer, async (intact) => {
@@ -142,7 +152,10 @@ async function settle(dir: string | undefined, signal?: AbortSignal): Promise<Re
   return { [FINGERPRINT_LABEL]: fingerprint };
 }
 
-/** Returns the {@linkcode layerDirectory} of a committed snapshot, which containerd tells only by the mounts of a view. */
+/**
+ * Returns the {@linkcode layerDirectory} of a committed snapshot. Creates a temporary view, because
+ * containerd reveals the directory only in the mounts of a view.
+ */
 async function committedDirectory(context: UnpackContext, chainId: string): Promise<string | undefined> {
   const { client, snapshotter, leaseId, signal } = context;
   const key = `check-${crypto.randomUUID()} ${chainId}`;
@@ -153,7 +166,10 @@ async function committedDirectory(context: UnpackContext, chainId: string): Prom
   return await layerDirectory(mounts);
 }
 
-/** Unpacks a layer into an active snapshot and calls `use`, which must commit or remove it. Removes it after a failure. */
+/**
+ * Unpacks a layer into an active snapshot and calls `use`, which must commit or remove the snapshot. Removes
+ * the snapshot after a failure.
+ */
 async function withFiles(
   context: UnpackContext,
   layer: LayerToUnpack,
@@ -203,13 +219,16 @@ export async function layerDirectory(mounts: readonly Mount[]): Promise<string |
   return dir !== undefined && await Deno.stat(dir).then(() => true, () => false) ? dir : undefined;
 }
 
-/** Syncs a layer's files and its place among the snapshots to the disk. containerd syncs only its own records. */
+/**
+ * Syncs a layer's files, and the directory entries that lead to them, to disk. containerd syncs only its own
+ * metadata.
+ */
 async function syncLayer(dir: string, signal?: AbortSignal): Promise<void> {
   await syncTree(dir, signal);
   await syncLayerName(dir);
 }
 
-/** Syncs the names of a layer's directory, such as `snapshots/7/fs`, to the disk. */
+/** Syncs the directory entries that lead to a layer's directory, such as `snapshots/7/fs`, to disk. */
 export async function syncLayerName(dir: string): Promise<void> {
   await Promise.all([dirname(dir), dirname(dirname(dir))].map(syncDirectory));
 }
@@ -224,7 +243,8 @@ async function restoreLayer(
   dir: string,
   { from, signal }: { from: string; signal?: AbortSignal },
 ): Promise<void> {
-  // Not as hard links, with which cp of uutils drops the capabilities of the files.
+  // Copy the files instead of hard-linking them, because the cp of uutils drops file capabilities when it
+  // creates hard links.
   const args = ["--archive", "--remove-destination", "--no-target-directory", "--", from, dir];
   await run(dir, { program: "cp", args, signal });
 }
