@@ -1,28 +1,29 @@
 export interface ProxyLimits {
   /**
-   * Maximum number of client connections across all workers. At the limit, a new connection evicts one of the largest holder (see
-   * `Shares`), or gets 503. The other pools are shared in the same way.
+   * Maximum number of client connections across all workers. At the limit, a new connection evicts a
+   * connection of the heaviest client or workload (see `Shares`), or gets 503. The other pools are shared in
+   * the same way.
    */
   maxConnections: number;
   /**
-   * Maximum total of client connections, HTTP/2 streams, streams of other nodes, relayed connections and UDP clients across all
-   * workers. It is lower if the process has too few file descriptors for that many.
+   * Maximum total of client connections, HTTP/2 streams, streams from other nodes, relayed connections and
+   * UDP clients across all workers. The effective limit is lower if the process has too few file descriptors.
    */
   maxTotal: number;
-  /** Maximum length of a request line, bytes; a longer one gets 414. */
+  /** Maximum length of a request line, in bytes. A longer line gets 414. */
   maxRequestLineBytes: number;
   /**
-   * Maximum size of a request or response head, bytes. A larger request head gets 431; a response with a larger head is replaced by
-   * 502.
+   * Maximum size of a request or response head, in bytes. A larger request head gets 431, and a larger
+   * response head is replaced by a 502 response.
    */
   maxHeadBytes: number;
   /** Maximum number of header fields per head. A request with more gets 431; a response with more is replaced by 502. */
   maxHeaders: number;
-  /** Maximum size of the trailers of a chunked body, bytes. Larger ones get 431. */
+  /** Maximum size of the trailers of a chunked body, in bytes. Larger trailers get 431. */
   maxTrailerBytes: number;
   /** Maximum length of the padding and extensions after a chunk size, bytes. */
   maxChunkLineBytes: number;
-  /** Maximum size of a request body, bytes; a larger one gets 413. */
+  /** Maximum size of a request body, in bytes. A larger body gets 413. */
   maxBodyBytes: number;
   /** Maximum number of interim responses (1xx) per request. With more, the client gets 502. */
   maxInterimResponses: number;
@@ -31,13 +32,17 @@ export interface ProxyLimits {
    * data, and another node's proxy must authenticate. Otherwise the socket is shut down.
    */
   handshakeTimeoutMs: number;
-  /** Timeout for receiving a request head after its first byte, in milliseconds. The client then gets 408. */
+  /**
+   * Timeout for receiving a complete request head, counted from the first byte, in milliseconds. On timeout,
+   * the client gets 408.
+   */
   headTimeoutMs: number;
   /** Idle time after which a client's keep-alive connection is closed, milliseconds. */
   keepAliveTimeoutMs: number;
   /**
-   * Idle timeout of request and response bodies, milliseconds. Routes may override it. Event streams and upgraded connections
-   * such as WebSockets may be idle indefinitely. Otherwise the connection is closed.
+   * Idle timeout of request and response bodies, in milliseconds. On timeout, the connection is closed.
+   * Routes may override the timeout. Event streams and upgraded connections such as WebSockets may be idle
+   * indefinitely.
    */
   idleTimeoutMs: number;
   /** Timeout for connecting to an upstream, in milliseconds. The client then gets 504. */
@@ -62,7 +67,10 @@ export interface ProxyLimits {
    * progress.
    */
   halfCloseGraceMs: number;
-  /** Maximum number of connections per upstream and worker. Requests that get none or lose theirs get 503. */
+  /**
+   * Maximum number of connections per upstream and worker. A request gets 503 if it cannot get a connection,
+   * or if the connection is evicted.
+   */
   maxUpstreamConnections: number;
   /** Maximum number of idle connections per upstream and worker. */
   maxIdleUpstreamConnections: number;
@@ -74,39 +82,44 @@ export interface ProxyLimits {
    */
   upstreamFreshMs: number;
   /**
-   * Maximum number of connections from other nodes' proxies across all workers. The same limit applies to the total number of their
-   * streams. Further connections are refused.
+   * Maximum number of connections from other nodes' proxies across all workers. The same limit applies to the
+   * total number of streams on these connections. Further connections are refused.
    */
   maxHopConnections: number;
   /**
-   * Maximum number of unauthenticated connections to the hop port across all workers. At the limit, a new connection evicts an
-   * older one.
+   * Maximum number of unauthenticated connections to the hop port (the port for other nodes' proxies) across
+   * all workers. At the limit, a new connection evicts an older connection.
    */
   maxHopOpenings: number;
-  /** Maximum number of relayed connections across all workers. Clients and workloads share them, and UDP clients do not count. */
+  /**
+   * Maximum number of relayed TCP connections across all workers, shared fairly among clients and workloads.
+   * UDP clients do not count.
+   */
   maxRelays: number;
   /**
-   * Maximum number of UDP clients per worker. They have a pool of their own, because each source port
-   * counts as a client until its idle timeout.
+   * Maximum number of UDP clients per worker. UDP has a separate pool, because each source port counts as a
+   * client until an idle timeout expires.
    */
   maxDatagramClients: number;
   /**
-   * Ping timeout of connections to other nodes' proxies, in milliseconds. After the timeout the node counts as unreachable, and
-   * requests in flight to it fail. After a tenth of it, new requests use another connection.
+   * Ping timeout of connections to other nodes' proxies, in milliseconds. After the timeout, the node counts
+   * as unreachable and the requests in flight to the node fail. After a tenth of the timeout, new requests
+   * already use another connection.
    */
   hopSilenceMs: number;
   /**
-   * Maximum time that a request waits for a new route after its container has refused it, in milliseconds. The client then gets 502.
+   * Maximum time that a request waits for a new route after a container has refused the request, in
+   * milliseconds. The client then gets 502.
    */
   staleRouteWaitMs: number;
   /**
-   * Maximum time that a request waits for a workload that is switching or whose node is unreachable, in milliseconds. If a last attempt
-   * fails, the client gets 503 or 504.
+   * Maximum time that a request waits for a workload that is temporarily unavailable or whose node is
+   * unreachable, in milliseconds. One last attempt follows, and if that fails, the client gets 503 or 504.
    */
   switchWaitMs: number;
   /**
-   * Maximum size of the requests that wait for another attempt across all workers, bytes. Each counts as at least 16 KiB. Those that get
-   * no place or lose theirs fail immediately.
+   * Maximum total size of the requests that wait for a retry across all workers, in bytes. Each request
+   * counts as at least 16 KiB. A request that does not fit, or is evicted, fails immediately.
    */
   maxWaitingBytes: number;
   /** Maximum time that a request waits for a sleeping workload to accept connections, in milliseconds. The client then gets 504. */
@@ -116,24 +129,27 @@ export interface ProxyLimits {
    * period.
    */
   startTimeoutMs: number;
-  /** Maximum number of requests per worker that wait for sleeping or starting workloads; further ones wait as for a switching one. */
+  /**
+   * Maximum number of requests per worker that wait for sleeping or starting workloads. Further requests wait
+   * as they would for a temporarily unavailable workload.
+   */
   maxHeldRequests: number;
   /**
-   * Grace period for the previous node's response after a workload has moved, in milliseconds. Applies only to retriable requests,
-   * which are then retried on the new node.
+   * After a workload has moved, how long a request in flight still waits for the previous node's response, in
+   * milliseconds. Applies only to retriable requests, which are then retried on the new node.
    */
   elsewhereGraceMs: number;
   /**
-   * Maximum number of concurrent HTTP/2 streams per connection. Further ones get 503, or RST_STREAM if the connection is passed through to
-   * a workload that speaks HTTP/2.
+   * Maximum number of concurrent HTTP/2 streams per connection. Further streams get 503, or RST_STREAM if the
+   * connection is passed through to a workload that speaks HTTP/2.
    *
-   * Deno's HTTP server has fixed limits of its own: it announces 200 streams, and responds with 431 if the header fields of an
-   * HTTP/2 request exceed 16 KiB.
+   * Deno's HTTP server also has fixed limits: it announces 200 streams, and responds with 431 if the header
+   * fields of an HTTP/2 request exceed 16 KiB.
    */
   maxStreams: number;
   /**
-   * Maximum number of HTTP/2 streams of all connections across all workers. A connection is closed if one of its streams is evicted
-   * or gets no place.
+   * Maximum number of HTTP/2 streams of all connections across all workers. A connection is closed if one of
+   * the streams is evicted or cannot get a pool slot.
    */
   maxOpenStreams: number;
   /**
@@ -143,9 +159,15 @@ export interface ProxyLimits {
   maxStreamResets: number;
   /** Time for which a replaced TLS listener stays open, so that TCP handshakes in progress complete, milliseconds. */
   replacedListenerMs: number;
-  /** Time for which a replaced process keeps its listeners and idle connections, milliseconds. */
+  /**
+   * How long a proxy process that is being replaced keeps listeners and idle connections open, in
+   * milliseconds.
+   */
   handOverMs: number;
-  /** Grace period of a draining connection for its first request, which may be in flight, milliseconds. */
+  /**
+   * How long a draining connection waits for the first request, which may already be in flight, in
+   * milliseconds.
+   */
   firstRequestGraceMs: number;
   /** Grace period for requests in flight when the proxy shuts down, milliseconds. */
   shutdownGraceMs: number;
@@ -197,14 +219,19 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   shutdownGraceMs: 5_000,
 };
 
-/** File descriptors per place of `maxTotal`: two for both sides of a connection, and a third for the rest of the agent. */
+/**
+ * File descriptors to allow per slot of `maxTotal`: two for the two sides of a connection, and a third for
+ * the rest of the agent.
+ */
 const FILES_PER_PLACE = 3;
-/** File descriptors of the process per unauthenticated connection to the hop port. */
+/**
+ * One unauthenticated connection to the hop port is allowed per this many file descriptors of the process.
+ */
 const FILES_PER_HOP_OPENING = 16;
 
 /**
- * Returns the limits of one of `workers` workers in a process that may open `openFiles` files. The pools must be full before the
- * file descriptors run out, because only pools are shared fairly.
+ * Returns the limits of a single worker, given the number of workers and the process's limit on open files.
+ * The pools must fill up before the file descriptors run out, because only the pools are shared fairly.
  */
 export function workerLimits(
   limits: ProxyLimits,
@@ -225,5 +252,5 @@ export function workerLimits(
 
 /** Standard port of plain HTTP (RFC 9110 §4.2.1), served without TLS even on nodes with a certificate. */
 export const PLAIN_HTTP_PORT = 80;
-/** Standard port of HTTPS (RFC 9110 §4.2.2), on which the domains of workloads are served with their certificates. */
+/** Standard port of HTTPS (RFC 9110 §4.2.2), on which the domains of workloads are served with TLS. */
 export const HTTPS_PORT = 443;

@@ -49,7 +49,10 @@ interface OpenPort {
   version: number | undefined;
 }
 
-/** The listeners of one worker, one per host port and bind address, and their connections. */
+/**
+ * The listeners of one worker, one per host port and bind address, and the connections that they have
+ * accepted.
+ */
 export class Listeners {
   readonly #open = new Map<number, OpenPort>();
   readonly #connections = new Map<Connection, number>();
@@ -69,8 +72,9 @@ export class Listeners {
   }
 
   /**
-   * Replaces the TLS listeners after a change of the certificates, and all listeners that must start or stop using TLS. The replaced
-   * ones stay open until {@linkcode closeReplaced}. Returns the ports that could not be opened.
+   * Replaces the TLS listeners after a change of the certificates, and all listeners that must start or stop
+   * using TLS. The replaced listeners stay open until {@linkcode closeReplaced}. Returns the ports that could
+   * not be opened.
    */
   async renew(version: number): Promise<PortFailure[]> {
     this.#version = version;
@@ -241,7 +245,8 @@ export class Listeners {
     try {
       return await conn.handshake();
     } catch (error) {
-      // With a single certificate, Rustls has already sent its alert, so a plain-text response would come too late.
+      // Only logs the problem. With a single certificate, Rustls has already sent a TLS alert, so a
+      // plain-text error response would come too late.
       if (error instanceof NotTlsError || reasonOf(error).includes("InvalidContentType")) {
         this.#unrecognized(hostPort, "the port serves HTTPS, and a client does not speak TLS");
       }

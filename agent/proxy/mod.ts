@@ -1,7 +1,9 @@
 /**
- * The node's proxy: forwards HTTP requests to workloads on this node or, in one hop, on another, and relays what the kernel cannot forward.
- * It runs in a process of its own (`process/`). This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
- * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
+ * The node's proxy. It forwards HTTP requests to workloads on this node or, in one hop, on another node, and
+ * relays the traffic that the kernel cannot forward. It runs in a separate process (`process/`). This file is
+ * the main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
+ * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`. A request from
+ * another node arrives in `hop/listener.ts`.
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -59,7 +61,10 @@ const FIRST_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 10_000;
 const STABLE_AFTER_MS = 60_000;
 
-/** Starts the proxy with its workers; no port is open yet. Throws an Error if the certificate is not usable. */
+/**
+ * Starts the proxy and the worker threads. No port is open yet. Throws an Error if the certificate is not
+ * usable.
+ */
 export async function openProxy(options: ProxyOptions): Promise<ReplaceableProxy> {
   const supervisor = new Supervisor(options);
   try {
@@ -71,13 +76,16 @@ export async function openProxy(options: ProxyOptions): Promise<ReplaceableProxy
   return supervisor;
 }
 
-/** Result of sending settings to a worker: the ports that it could not open; undefined if it has crashed. */
+/**
+ * Result of sending settings to a worker: the ports that the worker could not open, or undefined if the
+ * worker has crashed.
+ */
 type Sent = Promise<PortFailure[] | undefined>;
 
 interface Slot {
   handle?: WorkerHandle;
   startedMs: number;
-  /** Restarts since a worker last ran for long. */
+  /** Number of restarts since the worker last ran for `STABLE_AFTER_MS`. */
   restarts: number;
   timer?: ReturnType<typeof setTimeout>;
 }
@@ -93,7 +101,9 @@ class Supervisor implements ReplaceableProxy {
   readonly #reserved = new Map<number, number>();
   readonly #checks = new PortChecks();
   readonly #groups = new Map<string, RouteGroup>();
-  /** Host ports with routes, and those with routes or outages. */
+  /**
+   * The host ports that have routes. `#usedPorts` also includes the ports whose workloads are unavailable.
+   */
   readonly #routedPorts = new Tally<number>();
   readonly #usedPorts = new Tally<number>();
   #listening: ListenOptions = {};
@@ -365,8 +375,8 @@ class Supervisor implements ReplaceableProxy {
   }
 
   /**
-   * Returns the workers that have started. A call to a worker that is still loading its modules would time out, and the worker
-   * would be terminated.
+   * Returns the workers that have started. A call to a worker that is still loading modules would time out,
+   * and the worker would be terminated.
    */
   #running(): WorkerHandle[] {
     return this.#slots.flatMap(({ handle }) => handle?.isStarted ? [handle] : []);
@@ -382,12 +392,18 @@ class Supervisor implements ReplaceableProxy {
     ]);
   }
 
-  /** Opens and closes ports. Unlike `#distribute`, sends nothing if the wanted ports are the open ones. */
+  /**
+   * Opens and closes ports. Unlike `#distribute`, sends nothing to the workers if the wanted ports are
+   * already open.
+   */
   async #updatePorts(): Promise<PortFailure[]> {
     return this.#wantedPorts().symmetricDifference(this.#ports).size === 0 ? [] : await this.#distribute();
   }
 
-  /** Sends changed routes to all workers, and opens and closes ports. A port is open on all of them or, after a failure, on none. */
+  /**
+   * Sends changed routes to all workers, and opens and closes ports. Each port ends up open on all workers
+   * or, after a failure, on none.
+   */
   async #distribute(changes: RouteChanges = new Map()): Promise<PortFailure[]> {
     const wanted = this.#wantedPorts();
     const before = this.#ports;
@@ -400,7 +416,8 @@ class Supervisor implements ReplaceableProxy {
     this.#ports = new Set([...wanted].filter((port) => !failures.has(port)));
     const failed = await this.#send(changes);
     for (const { hostPort, reason } of failed) failures.set(hostPort, reason);
-    // Ports that were open before keep their old listeners. All other failed ports are closed on all workers.
+    // A failed port that was open before keeps the old listeners. All other failed ports are closed on all
+    // workers.
     const closed = failed.filter(({ hostPort }) => !before.has(hostPort));
     for (const { hostPort } of closed) this.#ports.delete(hostPort);
     if (closed.length > 0) await this.#send(new Map());
@@ -513,7 +530,7 @@ class Supervisor implements ReplaceableProxy {
   }
 }
 
-/** Starts a worker thread. In a bundle, its module is a file beside the main one. */
+/** Starts a worker thread. In the bundled build, the worker's module is a file next to the main module. */
 function newWorker(): Worker {
   const url = moduleUrl(import.meta);
   const file = url.endsWith(".ts") ? "./workers/worker.ts" : "./proxy_worker.js";

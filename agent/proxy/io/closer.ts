@@ -10,16 +10,19 @@ import { addressOf, closeQuietly, isSecure, type NetConn, type WriteHalf } from 
 import type { Deadlines, Watched } from "./deadlines.ts";
 
 /**
- * Maximum number of closing connections per worker that wait for pending writes. At the limit, the oldest one of the client with
- * the most is closed forcibly.
+ * Maximum number of closing connections per worker that wait for pending writes. At the limit, the client
+ * with the most such connections has its oldest connection closed forcibly.
  */
 export const MAX_ENDING = 1024;
 /**
- * Maximum number of connections that are queued for a forced close in the next sweep. At the limit, all of them are closed
- * immediately.
+ * Maximum number of connections that are queued for a forced close in the next sweep. At the limit, the whole
+ * queue is closed immediately.
  */
 export const MAX_COLLECTED = 256;
-/** Number of file descriptors to check per turn of the event loop in a scan for the sockets of connections to close. */
+/**
+ * Number of file descriptors to check per turn of the event loop, while searching for the sockets of the
+ * connections to close.
+ */
 const SCAN_STEP = 256;
 
 export interface CloserOptions {
@@ -29,9 +32,9 @@ export interface CloserOptions {
 }
 
 /**
- * Closes accepted connections. After `close()` Deno keeps the socket of a TLS connection until its pending
- * handshake or write completes, so an unresponsive client could hold a file descriptor indefinitely. Pending
- * writes therefore get a short time to complete, then the socket is shut down with `shutdown(2)`.
+ * Closes accepted connections. After `close()`, Deno keeps the socket of a TLS connection open until a
+ * pending handshake or write completes, so an unresponsive client could hold a file descriptor indefinitely.
+ * Pending writes therefore get a short time to complete, and then the socket is shut down with `shutdown(2)`.
  */
 export class Closer implements Watched {
   deadlineMs = Infinity;
@@ -49,7 +52,7 @@ export class Closer implements Watched {
 
   constructor(private readonly options: CloserOptions) {}
 
-  /** Whether closing connections still wait for their last writes. */
+  /** Whether any closing connection is still waiting for the last writes to complete. */
   get isBusy(): boolean {
     return this.#ending.size > 0;
   }
@@ -92,8 +95,9 @@ export class Closer implements Watched {
   }
 
   /**
-   * Resets a plain TCP connection (RST) within one sweep interval of {@linkcode Deadlines}, so that its peer does not mistake
-   * truncated data for complete data. Cuts a TLS connection, and closes other kinds of connections normally.
+   * Resets a plain TCP connection (RST) within one sweep interval of {@linkcode Deadlines}, so that the peer
+   * does not mistake truncated data for complete data. A TLS connection is closed forcibly, and any other
+   * kind of connection is closed normally.
    */
   reset(conn: { close(): void }): void {
     if (conn instanceof BoundConn) return conn.reset();
@@ -106,8 +110,8 @@ export class Closer implements Watched {
   #cutSoon(conn: WriteHalf<NetConn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
-    // Each sweep must handle this object after all other deadlines, so that it cuts the connections that time out in the same
-    // sweep.
+    // Re-adds this object so that each sweep handles it last. The connections that time out in a sweep are
+    // then closed in that same sweep.
     this.options.deadlines.remove(this);
     this.options.deadlines.add(this);
     this.deadlineMs = -Infinity;
@@ -115,7 +119,7 @@ export class Closer implements Watched {
 
   onDeadline(): void {
     this.deadlineMs = Infinity;
-    if (this.#sought.size > 0) return; // the next scan follows the current one
+    if (this.#sought.size > 0) return; // a scan is in progress, and the next scan starts when it finishes
     this.#seek();
     this.#step();
   }
@@ -156,7 +160,9 @@ export class Closer implements Watched {
     this.#step();
   }
 
-  /** Starts a scan for the sockets of all connections that are to be closed forcibly. */
+  /**
+   * Starts a scan of the file descriptors for the sockets of all connections that are to be closed forcibly.
+   */
   #seek(): void {
     for (const [endpoints, conn] of this.#doomed) this.#sought.set(endpoints, conn);
     this.#doomed.clear();
@@ -171,8 +177,8 @@ export class Closer implements Watched {
   }
 
   /**
-   * Checks the next `descriptors` file descriptors, and closes the connections in `#sought` that are among them. Reports whether
-   * the scan is complete.
+   * Checks the next `descriptors` file descriptors, and closes each one that belongs to a connection in
+   * `#sought`. Returns whether the scan is complete.
    */
   #look(descriptors: number): boolean {
     if (this.#isBlind || this.#scan === undefined) return true;
@@ -182,7 +188,10 @@ export class Closer implements Watched {
     });
   }
 
-  /** Closes the connections whose sockets were not found: their clients have disconnected. */
+  /**
+   * Closes the connections whose sockets the scan did not find, which means that the clients have already
+   * disconnected.
+   */
   #giveUp(): void {
     for (const conn of this.#sought.values()) closeQuietly(conn);
     this.#sought.clear();

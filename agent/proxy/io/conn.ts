@@ -6,7 +6,10 @@ export type Conn = Pick<Deno.Conn, "read" | "write" | "closeWrite" | "close">;
 /** A TCP or TLS connection. */
 export type NetConn = Conn & Pick<Deno.Conn, "localAddr" | "remoteAddr">;
 
-/** A connection that is read through a `Source`. A direct read would overtake the bytes that the source has received. */
+/**
+ * A connection without the read methods, because it must be read through a `Source`. A direct read would skip
+ * the bytes that the source has already buffered.
+ */
 export type WriteHalf<C extends Conn = Conn> = Omit<C, "read" | "readable">;
 
 /** Reports whether a connection uses TLS. */
@@ -14,7 +17,7 @@ export function isSecure(conn: WriteHalf): boolean {
   return "handshake" in conn;
 }
 
-/** Returns the IP address of one end of a connection; an IPv4-mapped address as IPv4. */
+/** Returns the IP address of one end of a connection. An IPv4-mapped address is converted to plain IPv4. */
 export function addressOf(end: Deno.Addr): string {
   return plainAddress((end as Deno.NetAddr).hostname);
 }

@@ -1,4 +1,4 @@
-/** An object with a timeout. Its owner postpones `deadlineMs` on progress. */
+/** An object with a timeout. The owner postpones `deadlineMs` whenever there is progress. */
 export interface Watched {
   /** Deadline on the clock of {@linkcode Deadlines.nowMs}, milliseconds; Infinity for none. */
   deadlineMs: number;

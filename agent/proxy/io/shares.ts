@@ -1,46 +1,54 @@
 import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
 
-/** Who uses a place of a pool. */
+/** The client and the workload to which a pool slot is charged. */
 export interface Holder {
   /** IP address of the client. All addresses of an IPv6 /64 count as one. */
   readonly client: string;
-  /** Workload or service that the client uses; empty as long as that is unknown. */
+  /** The workload or service that the client is using. Empty while that is unknown. */
   readonly workload: string;
 }
 
-/** What occupies a place, such as a connection. */
+/** Something that occupies a pool slot, such as a connection. */
 export interface Occupant {
-  /** Whether an eviction would interrupt nothing; false if absent. */
+  /** Whether the occupant can be evicted without interrupting any work. Absent means false. */
   readonly isIdle?: boolean;
-  /** Ends the occupant. Its place is already released. */
+  /** Closes the occupant. The slot has already been released when this is called. */
   evict(): void;
 }
 
 /**
- * A workload is crowded if none of its clients has this fraction of its places. No client is to blame then, and any idle place is
- * evicted before a busy one.
+ * A workload counts as crowded if no single client has this fraction of the workload's pool slots. No client
+ * is to blame then, so any idle slot is evicted before a busy slot.
  */
 const CROWDED_FRACTION = 1 / 10;
 
 /**
- * A bounded pool that clients and workloads share (docs/explanations/proxy.md). Anybody may fill it. When it is full, a newcomer evicts
- * a place of the largest holder, be that a client or a workload: of that client's largest workload, or of that workload's largest
- * client. The oldest idle place goes first, otherwise the newest one. A busy place is evicted only for a newcomer that has fewer.
+ * A bounded pool of slots that clients and workloads share fairly (docs/explanations/proxy.md). Anybody may
+ * fill the pool. When it is full, a newcomer evicts a slot from the heaviest user, which is either a client
+ * or a workload. For a client, the slot comes from the workload that the client uses most. For a workload,
+ * the slot comes from the workload's heaviest client. The oldest idle slot is evicted first; otherwise the
+ * newest slot. A busy slot is evicted only for a newcomer that has fewer slots.
  *
- * Places are counted by holder only from the moment at which the pool is full until it is half empty.
+ * Usage per client and workload is tracked only from when the pool fills up until it is half empty.
  */
 export class Shares {
   readonly #places = new Set<Place>();
   #census?: Census;
 
-  /** Each place also takes one of `parent`, a pool that several pools share and that has no parent itself. */
+  /**
+   * Each slot also takes a slot in `parent`, an overall pool that several pools share. The parent must not
+   * have a parent itself.
+   */
   constructor(readonly max: number, private readonly parent?: Shares) {}
 
   get size(): number {
     return this.#places.size;
   }
 
-  /** Takes a place, if necessary by an eviction. Returns undefined if the pool is full and the holder has its share. */
+  /**
+   * Acquires a slot, and evicts another occupant if necessary. Returns undefined if the pool is full and the
+   * client or workload already has a fair share.
+   */
   take(holder: Holder, occupant: Occupant): Place | undefined {
     if (!this.#makeRoom(holder) || (this.parent && !this.parent.#makeRoom(holder))) return undefined;
     const place = new Place(holder, occupant, this.#ledger);
@@ -76,10 +84,10 @@ export class Shares {
   }
 }
 
-/** The changes that a place reports to its pool. */
+/** Callbacks through which a slot reports changes to the pool. */
 type Ledger = Record<"add" | "move" | "remove", (place: Place) => void>;
 
-/** A place in {@linkcode Shares}. */
+/** A slot in a {@linkcode Shares} pool. */
 export class Place implements Holder, Disposable {
   client: string;
   workload: string;
@@ -91,7 +99,9 @@ export class Place implements Holder, Disposable {
     this.#ledger = ledger;
   }
 
-  /** Counts the place for another holder from now on. Cheap enough to be called for each request. */
+  /**
+   * Charges the slot to another client and workload from now on. Cheap enough to be called for each request.
+   */
   assign(client: string, workload: string): void {
     if (client === this.client && workload === this.workload) return;
     this.client = client;
@@ -99,7 +109,7 @@ export class Place implements Holder, Disposable {
     this.#ledger?.move(this);
   }
 
-  /** Frees the place. Idempotent. */
+  /** Releases the slot. Idempotent. */
   release(): void {
     this.#ledger?.remove(this);
     this.#ledger = undefined;
@@ -114,18 +124,22 @@ type Side = keyof Holder;
 const SIDES = ["client", "workload"] as const;
 const OTHER = { client: "workload", workload: "client" } as const;
 
-/** The places of one client or workload. */
+/** The pool slots of one client or one workload. */
 interface Holding {
-  /** The oldest first, each with its workload or client. */
+  /**
+   * The slots, oldest first. A client's slots map to the workload, and a workload's slots map to the client.
+   */
   places: Map<Place, string>;
-  /** Number of places by workload or client. */
+  /** Number of slots per workload (for a client) or per client (for a workload). */
   counts: Map<string, number>;
 }
 
-/** The places of a pool by client and by workload. */
+/** Index of a pool's slots by client and by workload. */
 class Census {
   readonly #holdings = { client: new Map<string, Holding>(), workload: new Map<string, Holding>() };
-  /** Holder for which each place is counted, with the client's network instead of its address. */
+  /**
+   * The client and workload to which each slot is charged, with the client's network in place of the address.
+   */
   readonly #keys = new Map<Place, Holder>();
 
   constructor(places: Iterable<Place>) {
@@ -158,7 +172,7 @@ class Census {
     }
   }
 
-  /** Returns the place to evict for a newcomer; undefined if that would not be fairer. */
+  /** Returns the slot to evict for a newcomer, or undefined if an eviction would not make the pool fairer. */
   victim(newcomer: Holder): Place | undefined {
     const largest = this.#largest();
     if (largest === undefined) return undefined;

@@ -6,8 +6,8 @@ import type { WriteHalf } from "./conn.ts";
 /** Destination of a body. Methods return a promise if the caller must wait for the receiver (backpressure), otherwise undefined. */
 export interface ContentSink {
   /**
-   * Writes part of the body. `spare` is the number of unused bytes before `bytes` in the same buffer. The sink may copy its
-   * buffered data there, to send both in one write.
+   * Writes part of the body. `spare` is the number of unused bytes before `bytes` in the same buffer. The
+   * sink may copy buffered data into that space, to send both in one write.
    */
   write(bytes: Uint8Array, spare?: number): Promise<void> | undefined;
   /** Flushes buffered data. Callers do this before they wait for more input, and at the end of the body. */

@@ -12,19 +12,20 @@ const MAX_RECORD_BYTES = 16 * 1024;
 const READY_TURNS = 8;
 
 /**
- * The only reader of a connection; all other code keeps just its `WriteHalf`. The unread bytes are `buffer[start, end)`.
- * At most one read is pending.
+ * The buffered reader of a connection. It is the only reader; all other code keeps just the connection's
+ * `WriteHalf`. The unread bytes are `buffer[start, end)`. At most one read is pending.
  *
- * `end` grows only in {@linkcode Source.fill} and {@linkcode Source.fillReady}, which the caller must await. Whatever else it awaits,
- * the unread bytes stay the same, so it can neither skip bytes that it has not seen nor wait for bytes that it already has. A read
- * that is not awaited, or only for a time, is a {@linkcode Source.readAhead}.
+ * `end` grows only in {@linkcode Source.fill} and {@linkcode Source.fillReady}, which the caller must await.
+ * The unread bytes stay the same across any other `await`, so the caller can neither skip unseen bytes nor
+ * wait for bytes that are already buffered. For a read that is not awaited to completion, use {@linkcode
+ * Source.readAhead}.
  */
 export class Source {
   buffer: Uint8Array<ArrayBuffer>;
   start = 0;
   end = 0;
   ended = false;
-  /** Whether the connection uses TLS: each read then returns at most one record. */
+  /** Whether the connection uses TLS, in which case each read returns at most one TLS record. */
   readonly #isSecure: boolean;
   #failure?: { error: unknown };
   #pending?: Promise<number>;
@@ -51,7 +52,7 @@ export class Source {
     return this.end - this.start;
   }
 
-  /** Whether bytes were received and not consumed, including those of a {@linkcode Source.readAhead}. */
+  /** Whether any received bytes are unconsumed, including bytes from {@linkcode Source.readAhead}. */
   get hasUnread(): boolean {
     return this.end + this.#ahead > this.start;
   }
@@ -61,8 +62,8 @@ export class Source {
   }
 
   /**
-   * Adds the bytes of one read to the unread ones. Resolves with their number, which is 0 at the end of the stream or if the buffer
-   * is full.
+   * Reads once from the connection, and appends the bytes to the unread data. Resolves with the number of
+   * bytes added, which is 0 at the end of the stream or if the buffer is full.
    */
   fill(): Promise<number> {
     if (this.#ahead > 0) return Promise.resolve(this.#takeAhead());
@@ -72,8 +73,8 @@ export class Source {
   }
 
   /**
-   * Starts a read whose bytes are held back for the next {@linkcode Source.fill}, for example to detect a disconnect. Settles once
-   * that call would not have to wait.
+   * Starts a read whose bytes are held back until the next {@linkcode Source.fill}, for example to detect a
+   * disconnect. Settles as soon as `fill` would not have to wait.
    */
   readAhead(): Promise<unknown> {
     return this.#ahead > 0 ? Promise.resolve() : this.#pending ?? this.#read();
@@ -145,8 +146,9 @@ export class Source {
   }
 
   /**
-   * Reads until a complete request or response head is buffered. Returns the offset after it, or -1 if the stream ends before the
-   * first byte. Throws {@linkcode HttpError} 431 for a head longer than `maxBytes`, 400 for a truncated one.
+   * Reads until a complete request or response head is buffered. Returns the offset after the head, or -1 if
+   * the stream ends before the first byte. Throws {@linkcode HttpError} 431 for a head longer than
+   * `maxBytes`, and 400 for a truncated head.
    */
   head(maxBytes: number, onFirstByte?: () => void): number | Promise<number> {
     if (this.start === this.end) return this.#readHead(maxBytes, onFirstByte);

@@ -32,7 +32,10 @@ export async function tunnel(
   ]);
 }
 
-/** Forwards one direction. `onClosed` is called if `to` accepts no more data; without it, the function rejects. */
+/**
+ * Forwards one direction of a tunnel. If `to` accepts no more data, calls `onClosed`, or rejects if there is
+ * no `onClosed`.
+ */
 async function pump(
   source: Source,
   to: WriteHalf,

@@ -2,48 +2,58 @@ import { ipv4Number, ipv4Text } from "../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { fnv1a } from "../../../runtime/lib/text.ts";
 
-/** Maximum number of virtual addresses in the networks of one workload. Each replica takes two, and further names get none. */
+/**
+ * Maximum number of virtual addresses across the private networks of one workload. Each replica takes two
+ * addresses. Beyond the limit, new replicas get no virtual address.
+ */
 export const MAX_VIRTUAL_ADDRESSES = 16_384;
 /**
- * Maximum number of addresses that stay reserved for services and workloads that no longer exist. Beyond it, the oldest become
- * free.
+ * Maximum number of virtual addresses that stay reserved for services and workloads that no longer exist.
+ * Beyond the limit, the oldest reservations are released.
  */
 export const MAX_UNUSED_ADDRESSES = 256;
 
 /** Number of usable virtual addresses in the /16 network. */
 const SPACE = 65_534;
-/** Number of hashes that a slot tries. Even in a full book, most addresses are free. */
+/**
+ * Number of hash values that are tried to find a free virtual address for a slot. Even at the limit, most
+ * addresses are free.
+ */
 const ATTEMPTS = 64;
 
-/** What a virtual address stands for: the place of a replica in its service. See `NetworkMember`. */
+/** What a virtual address refers to: a replica slot of a service. See `NetworkMember`. */
 export interface Slot {
   owner: string;
   slot: number;
-  /** Whether the address leads only to the replica in this slot. Otherwise, another replica stands in while that is not ready. */
+  /**
+   * Whether the address routes only to the replica in this slot. If false, another replica gets the
+   * connections while that replica is not ready.
+   */
   isExclusive: boolean;
 }
 
-/** Virtual addresses with their slots. */
+/** Virtual addresses, each with the replica slot that it refers to. */
 export type AddressEntries = readonly (readonly [address: string, slot: Slot])[];
 
 export interface BookOptions {
-  /** Entries of the previous book, whose addresses clients may have kept. */
+  /** Entries of the previous address book. These addresses are kept, because clients may have cached them. */
   earlier?: AddressEntries;
   /** Network of the addresses, a /16 in CIDR notation. */
   network?: string;
 }
 
 /**
- * The virtual addresses that a group of workloads with the same networks sees.
+ * The virtual addresses that are visible to all workloads with the same set of private networks.
  *
- * An address is a hash of its slot, so nodes agree without a message. If two slots have the same hash, both take their next one, because
- * nodes may differ in which of them they have seen first. An address that was once given to a slot stays with it, because clients keep it.
+ * An address is a hash of the replica slot, so all nodes agree without exchanging messages. If two slots hash
+ * to the same address, both move on to the next hash, because nodes may have seen the two slots in a
+ * different order. Once assigned, an address stays with the slot, because clients cache addresses.
  */
 export class AddressBook {
   /** First address of the network, as a number. */
   readonly #base: number;
   readonly #slots: Map<string, Slot>;
-  /** Address with which names are answered, by the key of the slot. */
+  /** The virtual address that DNS currently returns for each slot, by slot key. */
   readonly #current = new Map<string, string>();
 
   /** Assigns addresses to `slots`. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new slots get none. */
@@ -60,17 +70,22 @@ export class AddressBook {
     this.#assign([...distinct].filter(([key]) => known.has(key) || room-- > 0));
   }
 
-  /** All addresses that clients may know, also those of slots that no longer exist. */
+  /**
+   * All virtual addresses that clients may have cached, including the addresses of slots that no longer
+   * exist.
+   */
   get entries(): AddressEntries {
     return [...this.#slots];
   }
 
-  /** Returns the address of a slot; undefined if it has none. */
+  /** Returns the virtual address of a replica slot, or undefined if it has none. */
   addressOf(slot: Slot): string | undefined {
     return this.#current.get(keyOf(slot));
   }
 
-  /** Returns the slot of an address; undefined if it has none. */
+  /**
+   * Returns the replica slot that a virtual address refers to, or undefined if the address is not assigned.
+   */
   slotAt(address: string): Slot | undefined {
     return this.#slots.get(address);
   }

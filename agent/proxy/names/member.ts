@@ -1,43 +1,60 @@
-/** A workload that belongs to at least one private network. It is plain JSON. */
+/** A workload that belongs to at least one private network. The object is plain JSON. */
 export interface NetworkMember {
   id: string;
   networks: readonly string[];
-  /** Host names that it shares with the other replicas of its service, in lower case. */
+  /** Lower-case host names that the workload shares with the other replicas of the same service. */
   names: readonly string[];
-  /** Default host name of a replica, which its successors have too. It resolves like the id, and has the same form. */
+  /**
+   * Default host name of a replica, which stays the same when the replica is replaced. It resolves like the
+   * workload id, and has the same format.
+   */
   hostname?: string;
-  /** Application of a replica; empty for other workloads, like `service` and `revision`. */
+  /** Name of the replica's application. Empty for standalone workloads, as are `service` and `revision`. */
   application: string;
   service: string;
-  /** Key of the revision that started it, which begins with its number. */
+  /** Key of the revision that started the replica. The key begins with the revision number. */
   revision: string;
   /**
-   * What it has in common with its successors: `APPLICATION/SERVICE`. For other workloads `NAME/NAME`, which stays if an update makes an
-   * application of them, or the id if they have no name.
+   * Key that stays the same when the workload is replaced: `APPLICATION/SERVICE` for a replica. A standalone
+   * workload has `NAME/NAME`, which also stays the same if an update turns the workload into an application.
+   * A workload without a name has the id.
    */
   owner: string;
-  /** Number of the replica within its service, from 1. */
+  /** Number of the replica within the service, starting at 1. */
   slot: number;
   /**
-   * Whether the rollout has selected it for new connections, has not, or has removed its service. One that is `withheld` gets only those
-   * of others that are moving in, because a proxy would bring clients whose writes an undone move loses.
+   * The replica's role in the rollout:
+   *
+   * - `selected`: gets new connections.
+   * - `standby`: is not selected for new connections.
+   * - `removed`: the service was removed.
+   * - `withheld`: is being migrated from Docker, and gets connections only from other withheld members. A
+   *   reverse proxy would otherwise bring in clients whose writes are lost if the migration is rolled back.
    */
   role: "selected" | "standby" | "removed" | "withheld";
-  /** Milliseconds since the epoch. */
+  /** When the workload was created, in milliseconds since the epoch. */
   createdAtMs: number;
-  /** Highest rank first. Stored as `copies` for the next agent, so the name must stay. */
+  /**
+   * The workload's instances, highest rank first. The field is stored as `copies` for the next agent process,
+   * so it must not be renamed.
+   */
   copies: readonly MemberInstance[];
-  /** Set while its owner serves or is switching. A member that has vanished during a switch has no `copies`. */
+  /**
+   * Set while the member's service is serving or temporarily unavailable, so that connections may wait for
+   * it. A member that has vanished during a restart or move has no `copies`.
+   */
   isAwaited?: boolean;
 }
 
 /** A node's instance of a {@linkcode NetworkMember}. */
 export interface MemberInstance {
   nodeId: string;
-  /** Address of the container as the node has published it, not validated; empty if there is none. */
+  /** IP address of the container, as the node has published it and not validated. Empty if there is none. */
   address: string;
-  /** An instance is ready if it sleeps, or runs and passes its health check. */
+  /**
+   * Status of the instance. It is `ready` if it is sleeping, or if it is running and passes the health check.
+   */
   status: "ready" | "running" | "down" | "stopping";
-  /** Whether the node's agent is reachable. Containers keep running without it. */
+  /** Whether the agent on the instance's node is reachable. Containers keep running without an agent. */
   isLive: boolean;
 }

@@ -3,7 +3,10 @@ import type { NetworkMember } from "./member.ts";
 import type { DirectoryState } from "./table.ts";
 import { type Client, Zone } from "./zone.ts";
 
-/** The names in the private networks of this node's containers. A zone is built at its first query, so changes are cheap. */
+/**
+ * The DNS names in the private networks of this node's containers. Each zone is built lazily at the first
+ * query, so updates are cheap.
+ */
 export class MemberNames {
   readonly #clients: ReadonlyMap<string, Client>;
   readonly #zones = new Map<string, Zone>();
@@ -13,18 +16,24 @@ export class MemberNames {
     this.#clients = new Map(localClients(state).map((client) => [client.address, client]));
   }
 
-  /** Returns the workload id of the local member with an address; undefined if there is none. */
+  /**
+   * Returns the id of the local workload whose container has the given IP address, or undefined if there is
+   * none.
+   */
   idAt(container: string): string | undefined {
     return this.#clients.get(container)?.member.id;
   }
 
-  /** Reports whether an address is a virtual one that a local member may know. */
+  /** Reports whether an address is a virtual address that a local container may have resolved. */
   isVirtual(address: string): boolean {
     this.#virtual ??= new Set(this.state.addresses.flatMap(([, entries]) => entries.map(([each]) => each)));
     return this.#virtual.has(address);
   }
 
-  /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
+  /**
+   * Resolves a lower-case name for the local container with the IP address `container`. Returns undefined if
+   * the name does not exist in the container's networks.
+   */
   resolve(container: string, name: string): NameRecords | undefined {
     const client = this.#clients.get(container);
     const reversed = reversedAddress(name);
@@ -47,14 +56,17 @@ export class MemberNames {
   }
 }
 
-/** Returns the members' containers on this node. One that does not run may have an empty address. */
+/**
+ * Returns the containers of network members on this node. A container that is not running may have an empty
+ * address.
+ */
 export function localClients({ selfId, members }: Pick<DirectoryState, "selfId" | "members">): Client[] {
   return members.flatMap((member) =>
     member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
   );
 }
 
-/** Returns what the members that see the same zone have in common. */
+/** Returns the key of a member's DNS zone. Members with the same set of networks share a zone. */
 export function zoneKey({ networks }: NetworkMember): string {
   return networks.toSorted().join();
 }

@@ -7,12 +7,21 @@ import { trustedProxies as inNetworks } from "../routing/forwarded.ts";
 import { MemberNames } from "./member_names.ts";
 import type { NameClient, NameTable } from "./table.ts";
 
-/** Timeout for the queries of a container that has just started, and is not yet in the table, milliseconds. */
+/**
+ * How long a query waits if it comes from a container that has just started and is not yet in the name table,
+ * in milliseconds.
+ */
 const START_MS = 2_000;
-/** Time after which an announced update is no longer awaited, because the agent may have ended, milliseconds. */
+/**
+ * Maximum time that queries wait for an announced update of the name table, in milliseconds. The update may
+ * never come if the agent has exited.
+ */
 const UPDATE_MS = 4_000;
 
-/** Decides how the queries of containers are answered, by the last table that the agent has sent. */
+/**
+ * Decides how to answer the DNS queries of containers, according to the last name table that the agent has
+ * sent.
+ */
 export class NameResolver {
   #clients = new Map<string, NameClient>();
   #members = new MemberNames({ selfId: "", members: [], addresses: [] });
@@ -38,7 +47,10 @@ export class NameResolver {
     for (const wake of this.#waiting) wake();
   }
 
-  /** Resolves a lower-case name for the container with an IP address, as a rule synchronously. */
+  /**
+   * Resolves a lower-case name for the container with the given IP address. The result is usually
+   * synchronous.
+   */
   resolve(container: string, name: string): Resolution | Promise<Resolution> {
     if (this.#isKnown(container) && !this.#mayBeLate(container, name)) return this.#answer(container, name);
     return this.#resolveLater(container, name);
@@ -70,23 +82,27 @@ export class NameResolver {
       : { type: "forward", servers: this.#servers, isPublicOnly: true };
   }
 
-  /** Resolves a name that the client's networks lack. */
+  /** Resolves a name that does not exist in the client's private networks. */
   #outside({ dns, isInternal }: NameClient, name: string): Resolution {
     const reversed = reversedAddress(name);
     const addresses = this.#hosts.get(name);
     if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
-    // The proxy reaches every container, and must not do so for a workload.
+    // Drops custom name servers that have a workload's address. The proxy can reach every container, and a
+    // workload must not exploit that to bypass the network isolation.
     if (dns.length > 0) return { type: "forward", servers: dns.filter((server) => !this.#isInside(server)) };
     return { type: "forward", servers: this.#servers, ...addresses && { addresses } };
   }
 
-  /** Reports whether an IP address may be that of a workload, real or virtual. */
+  /** Reports whether an IP address may be a real or virtual address of a workload. */
   #isInside(address: string): boolean {
     if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
     return this.#members.isVirtual(address) || this.#clients.has(address) || this.#isInSubnets(address);
   }
 
-  /** Reports whether a name is missing or leads nowhere during an update: its workload may already be reported as running. */
+  /**
+   * Reports whether a query should wait for the update in progress, because the name is missing or has no
+   * target. The named workload may already have been reported as running.
+   */
   #mayBeLate(container: string, name: string): boolean {
     if (performance.now() >= this.#updateEndMs || !this.#isMember(container)) return false;
     const found = this.#find(container, name);
@@ -102,7 +118,10 @@ export class NameResolver {
       this.#probeAt(container) !== undefined;
   }
 
-  /** Reports whether the kernel has the rules of a container's networks, and not those of an earlier one with its address. */
+  /**
+   * Reports whether the kernel has the private network rules for this very container, rather than for an
+   * earlier container with the same address.
+   */
   #isMember(container: string): boolean {
     const client = this.#clients.get(container);
     return client !== undefined && client.id === this.#members.idAt(container);

@@ -1,12 +1,13 @@
 import type { MemberInstance, NetworkMember } from "./member.ts";
 
-/** What determines the replicas that a workload reaches. */
+/** The properties of a connecting workload that determine which replicas it reaches. */
 export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
 
 /**
- * Returns those replicas of a service that get the new connections of `caller`: see {@linkcode readiest}. While replicas of the caller's
- * own revision run beside their predecessors, only they count, even if they are not ready. But a caller that already serves, as in a
- * rolling update, stays with the predecessors until a successor is ready or selected.
+ * Returns the replicas of a service that get new connections from `caller`; see {@linkcode readiest}. While
+ * replicas of the caller's own revision run alongside the replicas that they replace, only the new replicas
+ * count, even if they are not ready. However, a caller that is already serving, as in a rolling update, stays
+ * with the old replicas until a new replica is ready or selected.
  */
 export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
   const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined)
@@ -24,8 +25,8 @@ export function receivers(replicas: readonly NetworkMember[], caller: Caller): N
 }
 
 /**
- * Returns the members that are best fit for new connections. Those on live nodes come first, among them the ready ones, and among those
- * the ones that the rollout has selected.
+ * Returns the members that are best suited for new connections. Prefers members on live nodes, then members
+ * that are ready, then members that the rollout has selected.
  */
 export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
   const running = prefer(members, (member) => member.role !== "removed" && targetOf(member) !== undefined);
@@ -35,8 +36,8 @@ export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
 }
 
 /**
- * Returns the instance of a member that gets its new connections; undefined if none runs. An instance whose agent is away counts until another node
- * has taken the workload over.
+ * Returns the instance of a member that gets new connections, or undefined if no instance is running. An
+ * instance whose agent is down still counts until another node has taken over the workload.
  */
 export function targetOf({ copies }: NetworkMember): MemberInstance | undefined {
   const addressed = prefer(copies, ({ isLive }) => isLive).filter(({ address }) => address !== "");
@@ -44,7 +45,7 @@ export function targetOf({ copies }: NetworkMember): MemberInstance | undefined 
     addressed.find(({ status }) => status === "running");
 }
 
-/** Returns the items that pass a test, or all if none does. */
+/** Returns the items that pass `test`, or all items if none passes. */
 export function prefer<T>(items: readonly T[], test: (item: T) => boolean): T[] {
   const passed = items.filter(test);
   return passed.length > 0 ? passed : [...items];

@@ -1,48 +1,63 @@
 import type { AddressEntries } from "./address_book.ts";
 import type { NetworkMember } from "./member.ts";
 
-/** All that the name server knows. It is plain JSON. */
+/** All the data that the name server needs. The object is plain JSON. */
 export interface NameTable {
-  /** The containers that get answers. */
+  /** The containers whose queries the name server answers. */
   clients: readonly NameClient[];
   /** The private networks whose rules are in the kernel. */
   directory: DirectoryState;
-  /** Their virtual addresses that lead nowhere. */
+  /** The virtual addresses in `directory` that currently route to no container. */
   idle: readonly string[];
-  /** Whether the next directory is about to follow. Queries for names that it may add or bring to life wait for it. */
+  /**
+   * Whether an update of `directory` is about to follow. Queries for names that the update may add or
+   * activate wait for the update.
+   */
   isUpdating: boolean;
   /** Subnets of the workloads of all nodes, IPv4 CIDR. */
   subnets: readonly string[];
-  /** IP addresses of the name servers for clients that have none of their own. */
+  /** IP addresses of the upstream name servers, for containers that do not configure their own. */
   servers: readonly string[];
-  /** The node's own entries for these clients, by lower-case name. */
+  /**
+   * Entries of the node's `hosts` file, by lower-case name. They apply to containers that use the default
+   * name servers.
+   */
   hosts: readonly (readonly [name: string, addresses: readonly string[]])[];
-  /** Networks of a check, whose every query is answered with their virtual address. */
+  /**
+   * The connectivity probes of a running check. Every query from a probe's `address` is answered with the
+   * probe's `virtualAddress`.
+   */
   probes: readonly { address: string; virtualAddress: string }[];
 }
 
-/** A container of this node. */
+/** A container of this node, as a client of the name server. */
 export interface NameClient {
-  /** Id of its workload. */
+  /** Id of the container's workload. */
   id: string;
   address: string;
-  /** Whether it belongs to a private network. */
+  /** Whether the container belongs to a private network. */
   hasNetworks: boolean;
-  /** IP addresses of its own name servers. */
+  /** IP addresses of the name servers that are configured for this container. */
   dns: readonly string[];
-  /** Whether it resolves only the names of its networks. */
+  /** Whether the container can resolve only names in its private networks. */
   isInternal?: boolean;
-  /** Whether it resolves only public names. */
+  /** Whether the container can resolve only public names. */
   isInternetOnly?: boolean;
 }
 
-/** The private networks of a node's containers at one moment. It is plain JSON. */
+/** A snapshot of the private networks of a node's containers. The object is plain JSON. */
 export interface DirectoryState {
   selfId: string;
-  /** Members of this node's networks. Their addresses are valid or empty. */
+  /**
+   * Members of the networks that this node's containers belong to. Each instance address is either validated
+   * or empty.
+   */
   members: readonly NetworkMember[];
-  /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
+  /** Network of the virtual addresses, as an IPv4 CIDR. If absent, the default network applies. */
   virtualNetwork?: string;
-  /** Virtual addresses that clients may have kept, by their networks, sorted and joined with commas. */
+  /**
+   * The virtual addresses that clients may have cached, per zone. Each key is the sorted, comma-separated
+   * names of the zone's networks.
+   */
   addresses: readonly (readonly [networks: string, entries: AddressEntries])[];
 }

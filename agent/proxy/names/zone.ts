@@ -3,16 +3,16 @@ import { AddressBook, type BookOptions, type Slot } from "./address_book.ts";
 import { SEARCH_DOMAIN, workloadNames } from "../dns/message.ts";
 import { type Caller, prefer, readiest, receivers, targetOf } from "./receivers.ts";
 
-/** Prefix with which a name stands for the real addresses of its replicas, as in Docker Swarm. */
+/** Prefix that makes a service name resolve to the real addresses of the replicas, as in Docker Swarm. */
 const TASKS = "tasks.";
 
-/** A virtual address, and that of the container to which it leads. */
+/** A virtual address, and the address of the container that it routes to. */
 interface DnatTarget {
   address: string;
   container: string;
 }
 
-/** A member's container on this node. */
+/** A network member's container on this node. */
 export interface Client {
   member: NetworkMember;
   address: string;
@@ -22,15 +22,18 @@ export interface Client {
 export class Zone {
   readonly book: AddressBook;
   readonly #byOwner: ReadonlyMap<string, NetworkMember[]>;
-  /** Members by their ids and default host names. During an update, a replica and its successor have the same host name. */
+  /**
+   * Members by id and by default host name. During an update, the old and the new replica have the same host
+   * name.
+   */
   readonly #byHost = new Map<string, NetworkMember[]>();
   readonly #byName = new Map<string, NetworkMember[]>();
   readonly #byAddress = new Map<string, NetworkMember>();
   readonly #members: ReadonlySet<NetworkMember>;
-  /** Results of {@linkcode targets}, by caller. */
+  /** Cache of the results of {@linkcode targets}, by caller. */
   readonly #targets = new Map<string, readonly DnatTarget[]>();
 
-  /** `members` are those of all the networks. */
+  /** `members` are the members of all networks in the zone. */
   constructor(members: ReadonlySet<NetworkMember>, book?: BookOptions) {
     this.#members = members;
     const oldestFirst = [...members].sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
@@ -43,7 +46,8 @@ export class Zone {
       }
       for (const { address } of member.copies) this.#byAddress.set(address, member);
       for (const name of namesOf(member)) {
-        // Nobody else may get the connections to `SERVICE.APPLICATION`.
+        // Skips a name that ends with another application's name, so that no workload can hijack the
+        // connections to `SERVICE.APPLICATION`.
         const last = name.slice(name.lastIndexOf(".") + 1);
         if (last !== name && last !== member.application && applications.has(last)) continue;
         if (!this.#byName.has(name)) this.#byName.set(name, []);
@@ -52,14 +56,14 @@ export class Zone {
     }
   }
 
-  /** Reports whether the zone was made of the very same objects. */
+  /** Reports whether the zone was built from exactly these member objects, compared by identity. */
   consistsOf(members: ReadonlySet<NetworkMember>): boolean {
     return members.size === this.#members.size && members.isSubsetOf(this.#members);
   }
 
   /**
-   * Returns the addresses of a lower-case name, which include the client's real address if the name is its own. Returns undefined if no
-   * member has the name.
+   * Returns the addresses of a lower-case name, or undefined if no member has the name. If the client itself
+   * has the name, the result includes the client's real address.
    */
   addresses(client: Client, queried: string): string[] | undefined {
     for (const { name, network } of workloadNames(queried).flatMap(spellingsOf)) {
@@ -90,13 +94,17 @@ export class Zone {
     const member = this.#byAddress.get(address);
     if (member === undefined) return undefined;
     const names = namesOf(member).filter((name) => this.#byName.get(name)?.includes(member));
-    // Servers check that the name leads back to the address, so no other member may have it. glibc takes the first name, musl the last.
+    // Servers check that a reverse lookup resolves back to the address, so the returned host name must be
+    // unique to this member. It appears twice, because glibc takes the first name and musl takes the last.
     const { id, hostname = id } = member;
     const host = this.#byHost.get(hostname)!.length === 1 ? hostname : id;
     return [host, ...names, `${host}.${SEARCH_DOMAIN}`];
   }
 
-  /** Returns where the virtual addresses lead for a caller. Omits those behind which nothing runs. */
+  /**
+   * Returns the container that each virtual address routes to for a caller. Omits addresses without a running
+   * container.
+   */
   targets(caller: Caller): readonly DnatTarget[] {
     const key = `${caller.application} ${caller.revision} ${caller.role}`;
     if (!this.#targets.has(key)) this.#targets.set(key, this.#findTargets(caller));
@@ -118,7 +126,10 @@ export class Zone {
     });
   }
 
-  /** Returns the members that have a name. If several applications have it, the oldest of the readiest keeps it. */
+  /**
+   * Returns the members that a name refers to. If several applications use the name, it goes to the
+   * application of the oldest member among those best suited for connections.
+   */
   #holders(name: string, isInCircle: (member: NetworkMember) => boolean): NetworkMember[] {
     const holders = this.#byName.get(name)?.filter(isInCircle) ?? [];
     const [first] = readiest(holders);
@@ -126,7 +137,7 @@ export class Zone {
   }
 
   #virtualAddresses(client: Client, { name, holders }: { name: string; holders: NetworkMember[] }): string[] {
-    // Of several services with one alias, those that would refuse connections are left out.
+    // If several services share the alias, leaves out the services that would refuse connections.
     const owners = new Set(readiest(holders).map(({ owner }) => owner));
     const staying = prefer(
       holders.filter(({ owner }) => owners.has(owner)),
@@ -141,7 +152,10 @@ export class Zone {
   }
 }
 
-/** Returns the member to which a host name leads, of those that have it, oldest first. The caller's own application comes first. */
+/**
+ * Chooses the member that a host name resolves to. `hosts` are the members with this name, oldest first. The
+ * caller's own application takes precedence.
+ */
 function chooseHost(hosts: readonly NetworkMember[], caller: NetworkMember): NetworkMember {
   if (hosts.includes(caller)) return caller;
   const [first] = prefer(hosts, (member) => areRelated(member, caller));
@@ -168,7 +182,10 @@ function replicaName({ application, service, slot }: NetworkMember): string {
   return `${application}-${service}-${slot}`.toLowerCase();
 }
 
-/** In Docker, the name of a replica has the underscores of its project and service, as in `my_blog-web-1`. */
+/**
+ * Returns the query, plus a variant with hyphens if the name looks like a replica's name with underscores. In
+ * Docker, such a name keeps the underscores of the project and the service, as in `my_blog-web-1`.
+ */
 function spellingsOf<Query extends { name: string }>(query: Query): Query[] {
   const { name } = query;
   return name.includes("_") && /[_-]\d+$/.test(name)
