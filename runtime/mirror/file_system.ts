@@ -26,36 +26,56 @@ import {
 import { readSuperblock } from "./superblock.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
-/** Time for which a check waits for the last user of the file system, milliseconds. */
+/**
+ * How long to wait for the last user to release the file system before it is checked with e2fsck, in
+ * milliseconds.
+ */
 const RELEASE_MS = 3_000;
-/** Time after which an unmount ends the programs with which the agent reads or edits files there, and fails all others, milliseconds. */
+/**
+ * How long an unmount waits for the file system to be released, in milliseconds. After that, it kills the
+ * agent's helper programs that use the file system, and makes the I/O of all other programs fail.
+ */
 const HELPERS_MS = 200;
-/** Index of the number of waiting requests in a block device's `stat`. */
+/** Index of the number of requests in flight, in a block device's `stat` file. */
 const IN_FLIGHT_FIELD = 8;
 const POLL_MS = 10;
 const SECTOR_BYTES = 512;
-/** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
+/**
+ * Name of the directory with the volume's files. The files are not in the file system's root, because
+ * databases reject a directory that contains `lost+found`.
+ */
 export const FILES = "data";
-/** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
+/**
+ * Mount option that marks a file system as beyond repair. It distinguishes this case from a file system that
+ * the kernel has made read-only.
+ */
 const DAMAGED = "errors=continue";
 /**
- * Mount options of each mode. With the default `dioread_nolock`, a rename can become durable before the content of its file.
+ * Mount options for each data mode. With ext4's default `dioread_nolock`, a rename can become durable before
+ * the content of the file.
  *
- * `journal_async_commit` would save the additional round trips of `data=journal`, but is not safe with `metadata_csum`. If a crash leaves
- * the last transaction with its commit block and without one of its other blocks, the kernel refuses to mount the file system.
+ * `journal_async_commit` would save the additional round trips of `data=journal`, but is not safe with
+ * `metadata_csum`. If a crash leaves the last transaction with its commit block and without one of its other
+ * blocks, the kernel refuses to mount the file system.
  */
 const DATA_OPTIONS: Record<DataMode, string[]> = { ordered: ["dioread_lock"], journaled: ["data=journal"] };
-/** Size of a block of the file system, bytes, and the most blocks that ext4 reserves for itself. */
+/** Block size of the file system in bytes, and the maximum number of blocks that ext4 reserves for itself. */
 const [EXT4_BLOCK_BYTES, RESERVED_BLOCKS] = [4_096, 4_096];
-/** Mount option during a growth. With `noinit_itable` the kernel would zero all new inode tables at once; the number slows its lazy zeroing. */
+/**
+ * Mount option to use while the file system grows. With `noinit_itable`, the kernel would zero all new inode
+ * tables at once. The large number slows down the lazy zeroing.
+ */
 const LAZY_TABLES = "init_itable=100000";
-/** Environment of e2fsprogs in a sandbox, where it sees neither the mounts nor that the kernel accepts inode tables that are not zeroed. */
+/**
+ * Environment variables for running e2fsprogs in a sandbox. There it can neither read the mount table, nor
+ * detect that the kernel accepts inode tables that are not zeroed.
+ */
 const OFFLINE = ["EXT2FS_NO_MTAB_OK=1", "RESIZE2FS_FORCE_LAZY_ITABLE_INIT=1"];
 const CAP_SYS_RESOURCE = 24n;
 
 /**
- * The ext4 file system on the front end's FUSE file. Another node may have written any of its bytes, so its content is untrusted. No
- * call blocks the agent's main thread on the volume.
+ * The ext4 file system on the front end's FUSE file. The content is untrusted, because another node may have
+ * written any byte of it. No method blocks the agent's main thread on the volume.
  */
 export class FileSystem {
   readonly #calls: SystemCalls;
@@ -68,9 +88,12 @@ export class FileSystem {
   readonly #targets: string;
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;
-  /** The loop device's `stat` at the latest {@linkcode isIdle}. */
+  /** Content of the loop device's `stat` file at the last call of {@linkcode isIdle}. */
   #counters = "";
-  /** Whether the next mount begins with a check, even if the kernel could not record its error. */
+  /**
+   * Whether the next mount must run e2fsck first, even if the kernel could not record an error in the
+   * superblock.
+   */
   #needsCheck = false;
 
   constructor(
@@ -95,8 +118,9 @@ export class FileSystem {
   }
 
   /**
-   * Mounts the file system. Checks it if it has errors, and grows it if it does not fill `capacityBytes`. One that cannot
-   * grow keeps its size, and one that cannot be repaired is mounted read-only.
+   * Mounts the file system. Checks it first if it has errors, and grows it if it is smaller than
+   * `capacityBytes`. A file system that cannot grow keeps its size. A file system that cannot be repaired is
+   * mounted read-only.
    */
   async mount(
     capacityBytes: number,
@@ -120,7 +144,7 @@ export class FileSystem {
       });
     };
     let found = await untilAborted(readSuperblock(this.#device), signal);
-    // The journal can have a later superblock.
+    // Mount and read the superblock again, because the journal can contain a newer version of it.
     if (!found.hasErrors) found = await mount();
     const isSmall = found.filledBytes < capacityBytes;
     if (
@@ -128,7 +152,7 @@ export class FileSystem {
       (isSmall && await this.grow(capacityBytes, signal).catch(tolerate) === false)
     ) {
       if (this.isMounted) await this.#unmountUnused(signal);
-      // An interrupted resize2fs leaves more to repair than what e2fsck does unattended.
+      // Use `-y` after an interrupted resize2fs, which leaves damage that e2fsck does not repair with `-p`.
       const mode = isSmall && found.hasErrors ? "-y" : "-p";
       try {
         await run(this.#offline("e2fsck", "-f", mode), { signal, maxCode: 1 });
@@ -147,13 +171,13 @@ export class FileSystem {
     }, signal);
   }
 
-  /** Returns a path of the node at which the volume's files are mounted, for programs in a sandbox. */
+  /** Returns a host path at which the volume's files are mounted, for use by sandboxed programs. */
   async files(signal: AbortSignal): Promise<string> {
     await this.bind(this.#files, signal);
     return this.#files;
   }
 
-  /** Mounts the volume's files at a directory, unless they are there. */
+  /** Bind-mounts the volume's files at `target`, unless they are already mounted there. */
   async bind(target: string, signal: AbortSignal): Promise<void> {
     await Deno.mkdir(target, { recursive: true });
     if (this.#mountPoints().includes(await Deno.realPath(target))) return;
@@ -165,7 +189,10 @@ export class FileSystem {
     }, signal);
   }
 
-  /** Grows to `capacityBytes`. Returns false if that must wait for the next mount, for lack of CAP_SYS_RESOURCE. */
+  /**
+   * Grows the mounted file system to `capacityBytes`. Returns false if the agent lacks CAP_SYS_RESOURCE, so
+   * that the growth must wait for the next mount.
+   */
   async grow(capacityBytes: number, signal: AbortSignal): Promise<boolean> {
     const loop = this.#loopDevice;
     await run(["losetup", "--set-capacity", loop], { signal });
@@ -183,7 +210,7 @@ export class FileSystem {
     }
   }
 
-  /** Withholds the space beyond `limitBytes` from all users, root included. */
+  /** Reserves the space beyond `limitBytes`, so that no user, not even root, can use it. */
   async limit(limitBytes: number): Promise<void> {
     const setting = `/sys/fs/ext4/${this.#loopName()}/reserved_clusters`;
     const { total } = await diskLevelOf(this.#root);
@@ -200,13 +227,16 @@ export class FileSystem {
     return this.isMounted ? await diskLevelOf(this.#root) : undefined;
   }
 
-  /** Returns the space that the files take, which unlike {@linkcode level} does not depend on a {@linkcode limit}. Needs a mount. */
+  /**
+   * Returns the space that the files use, in bytes. Unlike {@linkcode level}, this does not depend on a
+   * {@linkcode limit}. The file system must be mounted.
+   */
   async usedBytes(): Promise<number> {
     const { blocks, bfree, bsize } = await statfs(this.#root);
     return (blocks - bfree) * bsize;
   }
 
-  /** Returns the state; undefined without a mount. */
+  /** Returns the state of the file system, or undefined if it is not mounted. */
   async state(): Promise<FileSystemState | undefined> {
     if (!this.isMounted) return undefined;
     const [{ filledBytes }, options] = await Promise.all([readSuperblock(this.#loopDevice), this.#options()]);
@@ -214,7 +244,10 @@ export class FileSystem {
     return { filledBytes, isDamaged, growsMounted: mayGrowMounted(), dataMode: dataModeOf(options) };
   }
 
-  /** Reports whether the kernel refuses writes after an error. The mount's flags do not show that on all kernels. */
+  /**
+   * Returns whether the kernel rejects writes because of a file system error. Reads the error count, because
+   * the mount flags do not show this on all kernels.
+   */
   async hasFailed(): Promise<boolean> {
     const errors = Number(readCounters(`/sys/fs/ext4/${this.#loopName()}/errors_count`));
     const hasFailed = errors > 0 && !await this.#isDamaged();
@@ -222,17 +255,17 @@ export class FileSystem {
     return hasFailed;
   }
 
-  /** Reports whether the kernel waits for requests to the volume. */
+  /** Returns whether the volume's loop device has requests in flight. */
   isBusy(): boolean {
     return /[1-9]/.test(readCounters(`/sys/block/${this.#loopName()}/inflight`));
   }
 
-  /** Returns the counters of the loop device, as a text that changes with each request. */
+  /** Returns the counters of the loop device, as a string that changes with each request. */
   counters(): string {
     return readCounters(`/sys/block/${this.#loopName()}/stat`);
   }
 
-  /** Implements `Holder.isIdle` by the counters of the loop device. */
+  /** Returns whether the loop device has had no request since the previous call, and has none in flight. */
   isIdle(): boolean {
     const before = this.#counters;
     this.#counters = this.counters();
@@ -251,7 +284,7 @@ export class FileSystem {
     return SECTOR_BYTES * Number(this.counters().trim().split(/\s+/)[6] ?? 0);
   }
 
-  /** Reports whether the loop device bypasses the page cache of its file. */
+  /** Returns whether the loop device bypasses the page cache of its backing file. */
   hasDirectIo(): boolean {
     return Number(readCounters(`/sys/block/${this.#loopName()}/loop/dio`)) === 1;
   }
@@ -266,7 +299,10 @@ export class FileSystem {
     await run(["fstrim", ...range, "--", this.#root], { signal });
   }
 
-  /** Gives the device of a mount on the one-trip path the long or the short queue. */
+  /**
+   * Switches the loop device between the long and the short request queue. Only for mounts whose commits take
+   * a single round trip.
+   */
   async resizeQueue(isLong: boolean, signal: AbortSignal): Promise<void> {
     if (this.isMounted) await resizeQueue(this.#loopName()!, isLong, signal);
   }
@@ -276,14 +312,18 @@ export class FileSystem {
     return run(["sync", "--file-system", "--", this.#root], { signal });
   }
 
-  /** Commits the journal, which has all changes of names and attributes, by making one more. */
+  /**
+   * Commits the journal, which holds all changes of names and attributes, by making and syncing one more
+   * change.
+   */
   commit(signal: AbortSignal): Promise<void> {
     return run(touchAndSync(this.#root), { signal });
   }
 
   /**
-   * Flushes and unmounts. If a program of the machine or another mount namespace still has the file system, it is shut down instead,
-   * which leaves the device as clean; only {@linkcode remove} may follow then.
+   * Flushes and unmounts the file system. If a program on the host or another mount namespace still uses it,
+   * shuts it down instead, which leaves the device equally clean. Only {@linkcode remove} may be called after
+   * such a shutdown.
    */
   async unmount(signal: AbortSignal): Promise<void> {
     const loop = this.#loopName()!;
@@ -293,11 +333,13 @@ export class FileSystem {
     await this.#detach(signal);
     if (await this.#isReleased(loop, { waitMs: HELPERS_MS, signal })) return;
     await killSandboxesOn(device);
-    // An open device keeps its file, so no other volume can get it meanwhile.
-    await using opened = await open(`/dev/${loop}`).catch(() => undefined); // it is being deleted
+    // Keep the loop device open, so that it stays attached to this file and no other volume can get it
+    // meanwhile.
+    await using opened = await open(`/dev/${loop}`).catch(() => undefined); // the device is being deleted
     if (await this.#isReleased(loop, { waitMs: 0, signal })) return;
     if (opened === undefined) throw new Error("the file system is still in use");
-    // This mount stays until the front end has ended, because the last unmount would still write to the device.
+    // Mount the file system again to shut it down. This mount stays until the front end has exited, because
+    // the last unmount would still write to the device.
     await Deno.mkdir(this.#root, { recursive: true });
     await run(["mount", "-t", "ext4", "-o", "nosuid,nodev,noinit_itable", "--", `/dev/${loop}`, this.#root], {
       signal,
@@ -308,7 +350,10 @@ export class FileSystem {
     await run(["sync", "--data", "--", `/dev/${loop}`], { signal });
   }
 
-  /** Removes all mounts, also that of the device, and lets open files fail. The front end must have ended, so that nothing waits. */
+  /**
+   * Removes all mounts, including the FUSE file of the device, and makes open files fail. The front end must
+   * have exited, so that nothing blocks.
+   */
   async remove(): Promise<void> {
     await this.#uncover();
     if (this.isMounted) await this.#shutDown({ isFlushed: false });
@@ -321,7 +366,10 @@ export class FileSystem {
     return `/dev/${this.#loopName()}`;
   }
 
-  /** Unmounts a file system that was never bound, for a check. Throws if a new mount namespace keeps it. */
+  /**
+   * Unmounts the file system so that e2fsck can run. It must not have been bind-mounted yet. Throws if a new
+   * mount namespace still holds it.
+   */
   async #unmountUnused(signal: AbortSignal): Promise<void> {
     const loop = this.#loopName()!;
     await this.#detach(signal);
@@ -330,7 +378,10 @@ export class FileSystem {
     }
   }
 
-  /** Waits until the kernel has detached a loop device from the volume, as it does after the last use of the file system. */
+  /**
+   * Waits up to `waitMs` until the kernel has detached a loop device from the volume, which happens when the
+   * last user releases the file system. Returns false on timeout.
+   */
   async #isReleased(
     loop: string,
     { waitMs, signal }: { waitMs: number; signal: AbortSignal },
@@ -343,16 +394,20 @@ export class FileSystem {
     return true;
   }
 
-  /** See `SystemCalls.shutDown`. */
+  /** Shuts the file system down, so that all further I/O fails; see `SystemCalls.shutDown`. */
   async #shutDown(options: { isFlushed: boolean }): Promise<boolean> {
-    await using root = await open(this.#root).catch(() => undefined); // its device fails
-    // Without the mount, this would be the node's own file system.
+    await using root = await open(this.#root).catch(() => undefined); // the device has failed
+    // Verify that the volume is mounted here. Otherwise, this would shut down the host's own file system.
     const isOwn = root !== undefined &&
       readMountTable().some(({ id, path }) => path === this.#root && id === mountId(root.fd));
     return isOwn && await this.#calls.shutDown(root.fd, options);
   }
 
-  /** Lets the paths of covered folders fail. Local users can rename those, so a cover that escapes is left to the shutdown. */
+  /**
+   * Detaches the live mounts of managed directories on this file system, so that access to their paths fails.
+   * Local users can rename these paths, so a mount can be missed. The shutdown of the file system then
+   * disables it.
+   */
   async #uncover(signal?: AbortSignal): Promise<void> {
     const table = readMountTable();
     const own = table.find(({ path }) => path === this.#root);
@@ -375,7 +430,10 @@ export class FileSystem {
     );
   }
 
-  /** Turns off the stream allocator, which puts each large file behind the previous one, and so would fill the sparse copies with deleted data. */
+  /**
+   * Turns off ext4's stream allocator. It places each large file after the previous one, which would fill the
+   * sparse images with deleted data.
+   */
   async #reuseFreedBlocks(): Promise<void> {
     const setting = `/sys/fs/ext4/${this.#loopName()}/mb_stream_req`;
     await Deno.writeTextFile(setting, String(2 ** 31 - 1)).catch((error) =>
@@ -395,7 +453,10 @@ export class FileSystem {
     return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).split("\n");
   }
 
-  /** Runs `work` on the root directory. Rejects as soon as `signal` aborts, also if the volume stalls. */
+  /**
+   * Runs `work` on the file system's root directory. Rejects as soon as `signal` aborts, even if the volume
+   * is stalled.
+   */
   #inRoot<T>(work: (root: ForeignFile) => Promise<T>, signal: AbortSignal): Promise<T> {
     const withRoot = async () => {
       using root = openRoot(this.#root);
@@ -404,7 +465,10 @@ export class FileSystem {
     return untilAborted(withRoot(), signal);
   }
 
-  /** Returns the command that runs a program of e2fsprogs on the unmounted device, which is all that it sees of the node. */
+  /**
+   * Returns the command that runs an e2fsprogs program on the unmounted device, in a sandbox where it can
+   * access nothing else.
+   */
   #offline(...command: string[]): string[] {
     const { program, args } = sandboxed(
       { program: "env", args: [...OFFLINE, ...command, this.#device] },
@@ -416,14 +480,17 @@ export class FileSystem {
   async #detach(signal?: AbortSignal): Promise<void> {
     for (let paths; (paths = this.#mountPoints()).length > 0;) await detach(paths.at(-1)!, signal);
     const targets = (await readIfExists(this.#targets) ?? "").split("\0");
-    // The removal of a mount point ends the copies of the mount in other namespaces.
+    // Remove the mount points, which also unmounts the copies of these mounts in other namespaces.
     const points = [...new Set(targets), this.#root].filter((path) => existsSync(path));
     if (points.length > 0) await run(["rmdir", "--ignore-fail-on-non-empty", "--", ...points], { signal });
     await Deno.remove(this.#targets).catch(ignoreMissing);
     this.#loop = undefined;
   }
 
-  /** Returns the paths at which the file system or a part of it is mounted, the oldest first, without the covered folders. */
+  /**
+   * Returns the paths at which the file system or a part of it is mounted, oldest first. Managed directories
+   * are not included.
+   */
   #mountPoints(): string[] {
     const mounts = readMountTable();
     const own = mounts.find(({ path }) => path === this.#root);
@@ -440,7 +507,10 @@ export class FileSystem {
   }
 }
 
-/** Throws `precondition` unless the volume's files are in a directory. Afterwards the kernel has cached the entry, so opening it does not wait. */
+/**
+ * Throws `precondition` unless the entry that holds the volume's files is a directory. As a side effect, the
+ * kernel caches the entry, so opening it afterwards does not block.
+ */
 export async function requireFiles(root: ForeignFile): Promise<void> {
   if ((await root.stat(FILES))?.isDirectory) return;
   throw new RuntimeError(

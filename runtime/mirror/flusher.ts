@@ -2,17 +2,22 @@ import { open } from "node:fs/promises";
 import type { CopyContext } from "./context.ts";
 import { Daemon } from "./daemon.ts";
 
-/** Default of {@linkcode CopyContext.flushMs}. Of the five seconds that are promised, it leaves three for two flushes. */
+/**
+ * Default of {@linkcode CopyContext.flushMs}. A closed file is promised to be durable within five seconds, so
+ * this leaves three seconds for two flushes.
+ */
 const FLUSH_MS = 2_000;
 
 /**
- * Its arguments are the directory with the volume's files, the front end's pid, and the pause in seconds. Descriptor 3 is readable when a
- * flush is due. Until then it has only builtins, so an idle volume gets no request.
+ * The flusher's Bash script. The arguments are the directory with the volume's files, the front end's pid,
+ * and the interval in seconds. Descriptor 3 becomes readable when a flush is due. Until then the script uses
+ * only builtins, so an idle volume gets no request.
  *
- * - The first flush is for what was closed before the process began. One that fails is repeated.
- * - The events are discarded before the flush, so a file that is closed meanwhile gets the next one.
- * - It keeps no file of the volume open, which would prevent the unmount. After that the directory is gone, so no other disk is flushed.
- * - Nothing writes to the pipe `errors`, so reading it is a sleep.
+ * - The first flush is for files that were closed before the script started. A failed flush is retried.
+ * - The events are discarded before the flush, so a file that is closed during a flush triggers the next one.
+ * - The script keeps no file of the volume open, which would prevent the unmount. After the unmount the
+ *   directory is gone, so no other disk is flushed.
+ * - Nothing writes to the pipe `errors`, so reading it with a timeout is a sleep.
  */
 const SCRIPT = /* bash */ `
 echo $$ >ready
@@ -27,8 +32,9 @@ while read -r -t "$3" -u 4; [ "/proc/$2/cwd" -ef .. ]; do
 done`;
 
 /**
- * A process that flushes a mounted volume soon after a file was closed, renamed or deleted. A database that only writes to its open files
- * causes no flush. It needs no agent, and ends with the front end. See docs/explanations/mirrors.md.
+ * A process that flushes a mounted volume soon after a file was closed, renamed or deleted. A database that
+ * only writes to its open files causes no flush. The process needs no agent, and exits with the front end.
+ * See docs/explanations/mirrors.md.
  */
 export class Flusher {
   readonly #daemon: Daemon;
@@ -41,7 +47,10 @@ export class Flusher {
     this.#daemon = new Daemon(context, `${front.name}/flusher`);
   }
 
-  /** Starts the process for the file system at `root`, unless it runs. `files` is a directory in it. Never waits for the volume. Throws `failed`. */
+  /**
+   * Starts the flusher for the file system at `root`, unless it is already running. `files` is a directory in
+   * that file system. Never waits for the volume. Throws `failed`.
+   */
   async start({ root, files }: { root: string; files: string }): Promise<void> {
     if (await this.#daemon.process() !== undefined) return;
     const { dir, calls, log, flushMs = FLUSH_MS } = this.#context;
@@ -60,7 +69,10 @@ export class Flusher {
     });
   }
 
-  /** Ends the process. Does not wait for a flush that has begun, which ends with its writes or with the front end. */
+  /**
+   * Kills the flusher. Does not wait for a flush in progress, which ends when its writes complete or the
+   * front end exits.
+   */
   remove(): Promise<void> {
     return this.#daemon.remove();
   }

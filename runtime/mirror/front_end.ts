@@ -16,45 +16,61 @@ import { createFuseFile, limitRequests, removeFuseFile, sideFile } from "./path/
 import { deleteExports, describeNode, Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 import { SLOTS, SNAPSHOT_PREFIX, VOLUME_NODE } from "./snapshot/slot.ts";
 
-/** QEMU's block nodes: the NBD client with the bitmaps, the filter that is exported through FUSE, and the overlay that exports the bitmaps. */
+/**
+ * Names of QEMU's block nodes: the NBD client that has the dirty bitmaps, the filter that is exported through
+ * FUSE, and the overlay through which the bitmaps are exported.
+ */
 const [NODE, FILTER, OVERLAY] = [VOLUME_NODE, "filter", "overlay"];
-/** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
+/** The errno that tells FUSE that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
-/** The loop device zeroes blocks by punching holes, which QEMU 7.2 would confirm and drop. After a refusal the kernel writes zeros. */
+/**
+ * Requests that the front end rejects if commits take two round trips. The loop device zeroes blocks by
+ * punching holes, which QEMU 7.2 would acknowledge and then drop. After a rejection, the kernel writes zeros
+ * instead.
+ */
 const TWO_TRIP_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
 /**
- * After one refused flush, the kernel confirms all others by itself. Holes arrive as `write-zeroes`; only
- * {@linkcode FrontEnd.refuseDiscards} asks for one in the first sector. `write through` on the loop device would also end the flushes,
- * but it outlives the mount, and the device's next user would lose its own.
+ * Requests that the front end rejects if commits take one round trip. After one rejected flush, the kernel
+ * acknowledges all further flushes by itself. Holes arrive as `write-zeroes`, and only {@linkcode
+ * FrontEnd.refuseDiscards} requests a hole in the first sector.
+ *
+ * Setting `write through` on the loop device would also stop the flushes. But that setting outlives the
+ * mount, and the device's next user would lose its flushes.
  */
 const ONE_TRIP_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, { iotype: "write-zeroes", sector: 0 }];
-/** Number of requests that QEMU's NBD client sends at a time. QEMU 10 answers a FUSE request only after all later ones, so this bounds its wait. */
+/**
+ * Number of requests that QEMU's NBD client sends at a time. QEMU 10 answers a FUSE request only after all
+ * later requests, so this limit bounds the delay.
+ */
 const PARALLEL_REQUESTS = 16;
-/** Timeout of a session with the daemon, milliseconds. */
+/** Timeout of a QMP session with the front-end daemon, in milliseconds. */
 const TIMEOUT_MS = 60_000;
-/** Pause between the probes of {@linkcode FrontEnd.supervise}, milliseconds. */
+/** Interval between the probes of {@linkcode FrontEnd.supervise}, in milliseconds. */
 const PROBE_MS = 10_000;
-/** Default of {@linkcode CopyContext.frontHangMs}. Long, because a false alarm restarts the workloads. */
+/**
+ * Default of {@linkcode CopyContext.frontHangMs}. It is long because a false alarm restarts the workloads.
+ */
 const HANG_MS = 60_000;
 
 /** Returns the dirty blocks of a bitmap at the time of the call. */
 export type ReadBitmap = () => Promise<BlockRange[]>;
 
 /**
- * The daemon that exposes the volume as a FUSE file, and resends unanswered requests when the back end is replaced. It lives as long
- * as the mount, so it also keeps the dirty bitmaps; a block becomes dirty when its write completes. While a request is blocked, it
- * accepts no connection or command.
+ * The daemon that exposes the volume as a FUSE file, and resends unanswered requests when the back end is
+ * replaced. The daemon lives as long as the mount, so it also keeps the dirty bitmaps. A block becomes dirty
+ * when its write completes. While a request is blocked, the daemon accepts no connection or command.
  */
 export class FrontEnd {
   readonly daemon: Daemon;
   /**
-   * Path of the loop device's FUSE file. Nothing else may write to it or change its attributes: QEMU 7.2 has one buffer per file, and
-   * these requests are long enough to overwrite the data of a pending write. Use {@linkcode side}.
+   * Path of the FUSE file that backs the loop device. Nothing else may write to this file or change its
+   * attributes: QEMU 7.2 has one buffer per file, and such requests are long enough to overwrite the data of
+   * a pending write. Use {@linkcode side} instead.
    */
   readonly device: string;
   readonly #context: CopyContext;
   readonly #turn = new Semaphore(1);
-  /** When the next probe is due; infinity while one runs. */
+  /** When the next probe of the daemon is due, by `performance.now()`. Infinity while a probe is running. */
   #probeAtMs = 0;
 
   constructor(context: CopyContext) {
@@ -64,8 +80,9 @@ export class FrontEnd {
   }
 
   /**
-   * Starts the daemon, on the one-trip path unless there is an `obstacle`. A back end must run. `isParallel` tells whether QEMU may get
-   * several writes at a time. Returns whether the loop device may use direct I/O.
+   * Starts the daemon. A back end must already be running. Commits take one round trip, unless a reason
+   * against that is given. `isParallel` says whether QEMU may get several writes at a time. Returns whether
+   * the loop device may use direct I/O.
    */
   async start(
     { obstacle, isParallel }: { obstacle?: Obstacle; isParallel: boolean },
@@ -90,7 +107,8 @@ export class FrontEnd {
         driver: "blkdebug",
         "node-name": FILTER,
         discard: "unmap",
-        // Without it, the filter passes each flush on twice. With it, FUA would be dropped.
+        // Without `no-flush`, the filter passes each flush on twice. But `no-flush` would also drop FUA, on
+        // which single-round-trip commits rely.
         cache: { "no-flush": !isOneTrip },
         image: SLOTS[0].name,
         "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),
@@ -109,30 +127,33 @@ export class FrontEnd {
     return isSafe;
   }
 
-  /** Ends the daemon, and removes its second file. */
+  /** Kills the daemon, and removes its second FUSE file. */
   async remove(): Promise<void> {
     await this.daemon.remove();
     await removeFuseFile(sideFile(this.#context.dir));
   }
 
-  /** Returns how the daemon was set up; undefined until its start is complete. */
+  /** Returns how the daemon was set up, or undefined until it has finished starting. */
   async mode(): Promise<FrontMode | undefined> {
     const text = await readIfExists(`${this.daemon.dir}/mode.json`);
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** Reports whether it was started on the one-trip path. */
+  /** Returns whether the daemon was started for commits that take one round trip. */
   async isOneTrip(): Promise<boolean> {
     const mode = await this.mode();
     return mode !== undefined && mode.obstacle === undefined;
   }
 
-  /** The FUSE file for all I/O beside the loop device's. Writes to it must be buffered, so that they take turns. */
+  /**
+   * Path of the second FUSE file, which is for all I/O that does not come from the loop device. Writes to
+   * this file must be buffered, so that they are serialized.
+   */
   get side(): string {
     return sideFile(this.#context.dir);
   }
 
-  /** Makes the kernel send no more discards during this mount. Waits for those that are under way. */
+  /** Makes the kernel stop sending discards for the rest of this mount. Waits for the discards in flight. */
   async refuseDiscards(signal: AbortSignal): Promise<void> {
     const mode = await this.mode();
     if (!mode?.canTrim) return;
@@ -150,7 +171,8 @@ export class FrontEnd {
     const { dir, log } = this.#context;
     let pauseMs = PROBE_MS;
     try {
-      // After this agent's first probe, an answered heartbeat counts as one, since it passes through the daemon. That saves a process.
+      // Count an answered heartbeat as a successful probe, because it passes through the daemon. This saves
+      // starting a process. An agent's first probe is never skipped.
       const ageMs = isFirst ? Infinity : await heartbeatAgeMs(dir);
       if (ageMs < PROBE_MS) {
         pauseMs -= ageMs;
@@ -168,14 +190,17 @@ export class FrontEnd {
     }
   }
 
-  /** Resolves when all writes that have begun are on the disks of the back end's copies. */
+  /** Resolves when all writes that have started are on the disks of all copies that the back end serves. */
   async flush(signal: AbortSignal): Promise<void> {
-    // A flush does not wait for direct writes that are under way.
+    // Drain first, because a flush does not wait for direct writes in flight.
     await this.drain(signal);
     await run(["sync", "--data", "--", this.side], { signal });
   }
 
-  /** Resolves when the back end has answered all writes that have begun. QEMU waits for that before a transaction, even an empty one. */
+  /**
+   * Resolves when the back end has answered all writes that have started. This sends an empty transaction,
+   * because QEMU drains all requests before any transaction.
+   */
   async drain(signal: AbortSignal): Promise<void> {
     await this.session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
   }
@@ -192,7 +217,10 @@ export class FrontEnd {
     });
   }
 
-  /** Throws `unavailable` unless the device has this size. During a growth it is smaller than the image. */
+  /**
+   * Throws `unavailable` unless the device has this size. While the volume grows, the device is smaller than
+   * the image.
+   */
   async requireSize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     const request = {
       program: "stat",
@@ -213,9 +241,9 @@ export class FrontEnd {
     return this.session(async (monitor) => (await describeNode(monitor, NODE)).image["virtual-size"], signal);
   }
 
-  /** Adopts the size of a new, larger back end. */
+  /** Resizes the front end to match a new, larger back end. */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
-    // Only a request makes the daemon reconnect.
+    // Read a sector first, because the daemon reconnects to the new back end only when it has a request.
     await run(["dd", `if=${this.side}`, "of=/dev/null", "count=1"], { signal });
     await this.session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
@@ -227,7 +255,10 @@ export class FrontEnd {
     }
   }
 
-  /** Starts a bitmap, and returns its name. Removes all others of the same `owner` except `keeps`. */
+  /**
+   * Starts a dirty bitmap, and returns its name. Removes all other bitmaps of the same `owner`, except for
+   * `keeps`.
+   */
   async addBitmap(
     owner: string,
     { keeps, signal }: { keeps?: string; signal: AbortSignal },
@@ -244,7 +275,10 @@ export class FrontEnd {
     return added;
   }
 
-  /** Runs `work` with readers of bitmaps, which answer also while a request waits. */
+  /**
+   * Runs `work` with a reader for each named dirty bitmap. The readers work even while a request of the
+   * volume is blocked.
+   */
   withBitmaps<T>(
     names: readonly string[],
     work: (readers: ReadBitmap[]) => Promise<T>,
@@ -255,7 +289,8 @@ export class FrontEnd {
       const readers: ReadBitmap[] = [];
       const sizeBytes = (await describeNode(monitor, NODE)).image["virtual-size"];
       for (const name of names) {
-        // QEMU exports a bitmap that still records only with a writable disk.
+        // The export must be writable, because QEMU otherwise refuses to export a bitmap that is still
+        // recording.
         await monitor.execute("block-export-add", {
           type: "nbd",
           id: name,
@@ -281,7 +316,10 @@ export class FrontEnd {
     return readIfExists(this.#bitmapRecord(peerId));
   }
 
-  /** Starts a new bitmap for a peer. It replaces the former one if `settle` reports that the peer's disk has all earlier writes. */
+  /**
+   * Starts a new dirty bitmap for a peer. The new bitmap replaces the previous one if `settle` reports that
+   * the peer's disk has all earlier writes.
+   */
   async advanceBitmap(
     peerId: string,
     settle: (former?: string) => Promise<boolean>,
@@ -294,12 +332,15 @@ export class FrontEnd {
     await writeAtomically(this.#bitmapRecord(peerId), next, { isVolatile: true });
   }
 
-  /** Records that a peer may differ anywhere. */
+  /** Forgets a peer's dirty bitmap, which means that the peer may differ in any block. */
   forgetBitmap(peerId: string): Promise<void> {
     return removeAll(this.#bitmapRecord(peerId));
   }
 
-  /** Calls statfs(2), which the kernel never caches, and which the daemon answers also while a request waits for the back end. */
+  /**
+   * Returns whether the daemon responds to statfs(2) in time. The kernel never caches that call, and the
+   * daemon answers it even while a request waits for the back end.
+   */
   async #answers(signal: AbortSignal): Promise<boolean> {
     const timeoutMs = this.#context.frontHangMs ?? HANG_MS;
     using scope = new AbortScope([signal], { timeoutMs, ignoresStalls: true });
@@ -312,7 +353,10 @@ export class FrontEnd {
     }
   }
 
-  /** Adds an overlay that stays empty. QEMU refuses an NBD export beside a writable FUSE export, but not one of an overlay. */
+  /**
+   * Adds an overlay that stays empty. QEMU refuses to export a node through NBD while it has a writable FUSE
+   * export, but it can export an overlay of that node.
+   */
   async #addOverlay(monitor: Monitor): Promise<void> {
     const file = { driver: "file", filename: `${this.daemon.dir}/overlay`, cache: { "no-flush": true } };
     await Deno.writeFile(file.filename, new Uint8Array());
@@ -328,7 +372,10 @@ export class FrontEnd {
     return `${this.daemon.dir}/bitmap-${checkedId(peerId)}`;
   }
 
-  /** Runs `work` alone, and without the bitmaps that earlier sessions have exported: these can be neither removed nor resized. */
+  /**
+   * Runs `work` with exclusive access to the daemon's monitor. First deletes the bitmap exports of earlier
+   * sessions, because an exported bitmap can be neither removed nor resized.
+   */
   async session<T>(
     work: (monitor: Monitor, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,

@@ -4,14 +4,16 @@ import { HEARTBEAT_MS } from "./contract.ts";
 import { bootId, Daemon } from "./daemon.ts";
 
 /**
- * Its arguments are the front end's FUSE file, the record, and the pause in seconds. It has only builtins, so it starts no process.
+ * The heartbeat's Bash script. The arguments are the front end's FUSE file, the path of the heartbeat record,
+ * and the interval in seconds. The script uses only builtins, so it starts no process.
  *
- * - The write is a zero to the first byte, which ext4 leaves empty for a boot loader. FUSE returns from it when all served copies have
- *   answered. It is durable once the file is closed.
- * - It does not advance the stamp. That would need a lock, which a stalled agent could hold.
- * - Descriptor 3 ties it to this front end. After an unmount the path is an empty file, which would accept any write.
+ * - Each heartbeat writes a zero to the first byte, which ext4 leaves empty for a boot loader. The write
+ *   returns when all served copies have answered, and is durable once the file is closed.
+ * - The script does not advance the stamp. That would need a lock, which a stalled agent could be holding.
+ * - Descriptor 3 ties the script to this front end. After an unmount the path is an empty file, which would
+ *   accept any write.
  * - The record is overwritten in place, which needs no free space.
- * - Nothing writes to the pipe `errors`, so reading it is a sleep.
+ * - Nothing writes to the pipe `errors`, so reading it with a timeout is a sleep.
  */
 const SCRIPT = /* bash */ `
 echo $$ >ready
@@ -23,8 +25,9 @@ while read -r now _ </proc/uptime && printf '\\0' 1<>/proc/self/fd/3; do
 done`;
 
 /**
- * A process that writes to all served copies of a mounted volume, and records when it sent the latest write that they have answered.
- * It needs no agent, and ends with the front end. See docs/explanations/mirrors.md.
+ * A process that periodically writes to all served copies of a mounted volume, and records when it sent the
+ * latest write that they all answered. The process needs no agent, and exits with the front end. See
+ * docs/explanations/mirrors.md.
  */
 export class Heartbeat {
   readonly #daemon: Daemon;
@@ -35,7 +38,10 @@ export class Heartbeat {
     this.#daemon = new Daemon(context, "front/heartbeat");
   }
 
-  /** Starts the process on a FUSE file, unless it runs. Does not wait for a write. Throws `failed`. */
+  /**
+   * Starts the heartbeat process on a FUSE file, unless it is already running. Does not wait for a write.
+   * Throws `failed`.
+   */
   async start(file: string): Promise<void> {
     if (await this.#daemon.process() !== undefined) return;
     const { dir, heartbeatMs = HEARTBEAT_MS } = this.#context;
@@ -44,21 +50,27 @@ export class Heartbeat {
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-heartbeat", ...args]);
   }
 
-  /** Ends the process. Kill the front end first, because a write that waits cannot be interrupted. */
+  /** Kills the heartbeat process. Kill the front end first, because a blocked write cannot be interrupted. */
   remove(): Promise<void> {
     return this.#daemon.remove();
   }
 }
 
-/** Returns the path of the record in a copy's directory. It contains whole seconds of {@linkcode uptimeMs}, so it is valid for one boot. */
+/**
+ * Returns the path of the heartbeat record, relative to a volume copy's directory. The record contains
+ * {@linkcode uptimeMs} in whole seconds, so it is valid only for one boot.
+ */
 export function heartbeatRecord(): string {
   return `front/answered-${bootId()}`;
 }
 
-/** Returns when the latest answered heartbeat of the copy in `dir` was sent, by {@linkcode uptimeMs}; undefined if its mount has none. */
+/**
+ * Returns when the latest answered heartbeat of the copy in `dir` was sent, on the clock of {@linkcode
+ * uptimeMs}. Returns undefined if no heartbeat of this mount was answered.
+ */
 export async function heartbeatSentMs(dir: string): Promise<number | undefined> {
   const path = `${dir}/${heartbeatRecord()}`;
-  // A read during a write can return a mix of two numbers.
+  // Read until two results agree, because a read during a write can return a mix of two numbers.
   let former: string | undefined;
   for (;;) {
     const text = await readIfThere(path);
@@ -67,13 +79,18 @@ export async function heartbeatSentMs(dir: string): Promise<number | undefined> 
   }
 }
 
-/** Returns the time since {@linkcode heartbeatSentMs}, milliseconds; infinity without a heartbeat. */
+/**
+ * Returns the time since {@linkcode heartbeatSentMs} in milliseconds, or infinity if there is no heartbeat.
+ */
 export async function heartbeatAgeMs(dir: string): Promise<number> {
   const nowMs = uptimeMs();
   return nowMs - (await heartbeatSentMs(dir) ?? -Infinity);
 }
 
-/** Returns CLOCK_BOOTTIME, milliseconds. It cannot be set, and runs on while the machine is suspended. */
+/**
+ * Returns CLOCK_BOOTTIME in milliseconds. This clock cannot be set, and keeps running while the machine is
+ * suspended.
+ */
 export function uptimeMs(): number {
   return parseFloat(Deno.readTextFileSync("/proc/uptime")) * 1_000;
 }

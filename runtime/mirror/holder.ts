@@ -45,12 +45,15 @@ import { switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
 const CHECKPOINT_MS = 30_000;
-/** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
+/** Default of {@linkcode CopyContext.idleMs}. This is much longer than it takes to drop a failed mirror. */
 const IDLE_MS = 30_000;
-/** Interval at which a missing heartbeat or flusher is started, milliseconds. */
+/** How often a missing heartbeat or flusher process is restarted, in milliseconds. */
 const REVIVE_MS = 5_000;
 
-/** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
+/**
+ * The layers that serve a volume on its primary: file system, front end and back end. This class serializes
+ * their changes. The state of the layers is in the kernel and in files.
+ */
 export class HolderStack implements Holder, Disposable {
   readonly #context: CopyContext;
   readonly #image: Image;
@@ -64,24 +67,30 @@ export class HolderStack implements Holder, Disposable {
   readonly #fileSystem: FileSystem;
   readonly #tracking = new WriteTracking();
   readonly #snapshots: Snapshots;
-  /** Belongs to one mount. */
+  /** Frees the space of deleted files. Each mount gets a new trimmer. */
   #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
-  /** Keeps two calls from advancing the bitmap of one peer. */
+  /** Keeps two calls from advancing the same peer's dirty bitmap concurrently. */
   readonly #bitmaps = new KeyedLock();
-  /** Aborts all calls at the unmount. */
+  /** Aborts all calls in progress when the volume is unmounted. */
   #calls = new AbortController();
   #changes = { begun: 0, ended: 0 };
-  /** End of the last checkpoint; infinity while one runs. */
+  /** When the last checkpoint finished, by `performance.now()`. Infinity while a checkpoint is running. */
   #checkpointAtMs = performance.now();
-  /** The numbers of changes and requests before the last checkpoint that has succeeded. */
+  /**
+   * The counts of changes and I/O requests before the last successful checkpoint. If they are still the same,
+   * the volume has been idle.
+   */
   #checkpointed: string | undefined;
-  /** What only a mount or a growth changes. */
+  /** Cached values that only a mount or a growth of the volume can change. */
   readonly #capacityBytes = new Cached(() => this.#image.capacityBytes());
   readonly #fileSystemState = new Cached(() => this.#fileSystem.state());
-  /** When the heartbeat and the flusher are looked for next; infinity meanwhile. */
+  /** When to check next that the heartbeat and flusher processes are running. Infinity during that check. */
   #reviveAtMs = 0;
-  /** Whether this mount's device has the long queue; unknown until this agent has set it. */
+  /**
+   * The write rate, and whether this mount's loop device has the long queue. `isLong` is unknown until this
+   * agent has set the queue.
+   */
   #queue: { rate: WriteRate; isLong?: boolean } = { rate: new WriteRate() };
 
   constructor(context: CopyContext, { image, mirror }: { image: Image; mirror: Mirror }) {
@@ -112,7 +121,7 @@ export class HolderStack implements Holder, Disposable {
     });
   }
 
-  /** Whether the copy is mounted, or that is changing. */
+  /** Whether the copy is mounted, or is being mounted or unmounted. */
   get isActive(): boolean {
     return this.#changes.begun > this.#changes.ended || this.#front.daemon.wasStarted;
   }
@@ -132,7 +141,7 @@ export class HolderStack implements Holder, Disposable {
     return { deletedBytes: Math.max(0, 512 * blocks! - dataBytes), dataBytes };
   }
 
-  /** Returns the room for the file system, bytes. */
+  /** Returns the capacity that is available to the file system, in bytes. */
   capacityBytes(): Promise<number> {
     return this.#isSettled ? this.#capacityBytes.get() : this.#image.capacityBytes();
   }
@@ -284,7 +293,7 @@ export class HolderStack implements Holder, Disposable {
         `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
       );
     }
-    // QEMU's filter for a snapshot has a fixed size.
+    // Growing breaks all snapshots, because QEMU's filter for a snapshot has a fixed size.
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.growth);
     await this.#removeSnapshots(signal);
     await this.#change(async () => {
@@ -295,7 +304,8 @@ export class HolderStack implements Holder, Disposable {
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
     await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
-    // This waits for any pending write of a stamp to the old trailer, whose space the file system is about to use.
+    // Advancing the stamp waits for any pending stamp write to the old trailer, whose space the file system
+    // is about to use.
     await this.#stamper.advance(scope.signal);
     return await this.#fileSystem.grow(sizeBytes, scope.signal).finally(() =>
       this.#fileSystemState.invalidate()
@@ -322,7 +332,8 @@ export class HolderStack implements Holder, Disposable {
 
   copyFiles(...[direction, dir, options]: Parameters<Holder["copyFiles"]>): FileCopy {
     let copy: LiveCopy | undefined;
-    // A new mount of the source would hide changes from the copy.
+    // Abort a copy out of the volume when the volume is unmounted, because the copy would miss changes made
+    // through a new mount.
     const source = direction === "out" ? this.#calls.signal : undefined;
     const pass = (name: "prepare" | "finish") => async (signal: AbortSignal) => {
       this.#requireMount("copy the files of");
@@ -350,7 +361,7 @@ export class HolderStack implements Holder, Disposable {
   async unmount(): Promise<boolean> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     await this.#catchUps.fail("the volume is being unmounted");
-    // No peer can be dropped meanwhile, so it is not worth waiting for a silent one.
+    // Abort the flush if a peer stalls. No peer can be dropped during an unmount, so waiting would not help.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
       if (!watch.signal.aborted) throw cause;
@@ -391,17 +402,20 @@ export class HolderStack implements Holder, Disposable {
     return this.#change(() => this.#remove());
   }
 
-  /** Closes this agent's connections. The daemons and the mount stay. */
+  /** Closes this agent's connections to the daemons. The daemons and the mount keep running. */
   [Symbol.dispose](): void {
     this.#backs.disconnect();
   }
 
-  /** Whether the copy is mounted, and no change is under way. */
+  /** Whether the copy is mounted, and no change is in progress. */
   get #isSettled(): boolean {
     return this.#changes.begun === this.#changes.ended && this.#fileSystem.isMounted;
   }
 
-  /** Chooses the path, and starts the exports, the back end and the front end. Returns the safe mode of the loop device. */
+  /**
+   * Chooses the data path, and starts the exports, the back end and the front end. Returns the loop device
+   * mode that is safe with this setup.
+   */
   async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<LoopMode> {
     const request = { ...await this.#image.layout(), isContinued: false };
     const limits = { signal, timeoutMs: this.#context.stepMs };
@@ -415,7 +429,8 @@ export class HolderStack implements Holder, Disposable {
     const isParallel = unsafe === undefined;
     const first = await prepare(isParallel);
     const obstacle = unsafe ?? first.obstacle;
-    // Synchronous images would only slow the two-trip path down.
+    // If a peer forces commits with two round trips, reopen all images without synchronous writes, which
+    // would only slow these commits down.
     const { links } = obstacle?.peerId === undefined ? first : await prepare(false);
     await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
     await this.#backs.replace(links, limits);
@@ -423,7 +438,7 @@ export class HolderStack implements Holder, Disposable {
     return isParallel ? "parallel" : allowsDirectIo ? "serial" : "buffered";
   }
 
-  /** Gives a peer that has just joined the next stamp, which ends its mark as incomplete. */
+  /** Writes the next stamp to a peer that has just joined, which clears its mark as incomplete. */
   async #completeJoin({ peer, isOneTrip }: PeerLink, calls: AbortSignal): Promise<void> {
     using watch = this.#backs.watch();
     using scope = new AbortScope([calls, watch.signal]);
@@ -467,15 +482,19 @@ export class HolderStack implements Holder, Disposable {
     if (isHealthy) void this.#catchUps.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     if (state.kind !== "serving" || isHealthy) return state;
-    // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
+    // On a saturated disk, a probe is queued behind the data. If writes still complete, all peers have
+    // answered them, so the volume is only slow.
     const isOnlySlow = this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
     if (!isOnlySlow && !isCatchingUp && !this.#catchUps.isActive) return state;
-    // No mirror in sync is blamed while the cause may be one that catches up.
+    // Blame no in-sync mirror while a resyncing mirror may be the cause. Cancel the resync instead.
     if (!isOnlySlow) await this.#catchUps.fail("the writes of the volume have stalled");
     return { kind: "serving", peers: state.peers, stalled: [] };
   }
 
-  /** Lengthens the queue of the one-trip path while the copies keep up with it; see docs/explanations/mirrors.md. Never throws. */
+  /**
+   * Lengthens the loop device's queue while the copies keep up with the writes, and shortens it otherwise.
+   * Applies only if commits take one round trip; see docs/explanations/mirrors.md. Never throws.
+   */
   async #fitQueue(): Promise<void> {
     const { signal } = this.#calls;
     const queue = this.#queue;
@@ -494,7 +513,10 @@ export class HolderStack implements Holder, Disposable {
     }
   }
 
-  /** Starts the heartbeat and the flusher, unless they run. They are two processes, so that no heartbeat waits for the end of a flush. */
+  /**
+   * Starts the heartbeat and the flusher, unless they are running. They are separate processes, so that a
+   * heartbeat never waits for a flush.
+   */
   async #startHelpers(): Promise<void> {
     await allDone([
       this.#heartbeat.start(this.#front.side),
@@ -502,7 +524,7 @@ export class HolderStack implements Holder, Disposable {
     ]);
   }
 
-  /** Starts the heartbeat or the flusher if it is missing. Never throws. */
+  /** Restarts the heartbeat or flusher process if it is not running. Never throws. */
   async #reviveHelpers(): Promise<void> {
     this.#reviveAtMs = Infinity;
     const { dir, log } = this.#context;
@@ -517,7 +539,10 @@ export class HolderStack implements Holder, Disposable {
     this.#reviveAtMs = performance.now() + REVIVE_MS;
   }
 
-  /** Writes the next stamp. Starts the peers' new bitmaps before the flush, so that they are valid even if a peer loses power. Never throws. */
+  /**
+   * Makes a checkpoint by writing the next stamp. Starts the peers' new dirty bitmaps before the flush, so
+   * that they are valid even if a peer loses power. Never throws.
+   */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
     this.#checkpointAtMs = Infinity;
     const { signal } = this.#calls;
@@ -542,10 +567,10 @@ export class HolderStack implements Holder, Disposable {
     this.#checkpointAtMs = performance.now();
   }
 
-  /** Gives the space of deleted files back, if all served copies can do that. Never throws. */
+  /** Frees the space of deleted files in the images, if all served copies support that. Never throws. */
   async #trim({ slowPeers }: BackEnd): Promise<void> {
     const { signal } = this.#calls;
-    // A snapshot would save all that is discarded.
+    // Do not trim while a snapshot exists, because the snapshot would have to save all discarded blocks.
     using scope = new AbortScope([signal, this.#snapshots.inUse]);
     const trimmer = this.#trimmer ??= new Trimmer({
       image: this.#image,
@@ -565,7 +590,10 @@ export class HolderStack implements Holder, Disposable {
     }
   }
 
-  /** Waits until the front end has no snapshots. Throws as soon as writes wait, because it then does not answer. */
+  /**
+   * Waits until the front end has no snapshots. Throws as soon as writes are blocked, because the front end
+   * then does not respond.
+   */
   async #removeSnapshots(signal: AbortSignal): Promise<void> {
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
@@ -573,7 +601,10 @@ export class HolderStack implements Holder, Disposable {
     throw this.#refusal("grow", "one of its snapshots cannot be removed yet");
   }
 
-  /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
+  /**
+   * Removes the mount and all daemons. Kills the front end first, which fails all blocked requests that the
+   * unmount would otherwise wait for.
+   */
   async #remove(): Promise<void> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     this.#queue = { rate: new WriteRate(), isLong: false };
@@ -590,7 +621,7 @@ export class HolderStack implements Holder, Disposable {
     ]);
   }
 
-  /** Returns the name of the back end, if it serves the peer. */
+  /** Returns the name of the current back end if it serves the peer, and otherwise undefined. */
   async #serving(peer: Peer): Promise<string | undefined> {
     const back = await this.#backs.current();
     return this.#fileSystem.isMounted && back?.peers.includes(peer.id) ? back.name : undefined;

@@ -21,34 +21,46 @@ import {
 import { decodeStamp, encodeStamp, type MountIdentity, type Stamp, STAMP_BYTES } from "./stamp.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
-/** Size of an inode. The file system does not count these as used space. */
+/** Size of an inode, in bytes. The file system does not count inodes as used space. */
 export const INODE_BYTES = 256;
-/** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
+/**
+ * Arguments for mke2fs. A new image reads as zeros, so mke2fs need not write the inode tables and the
+ * journal.
+ */
 const FORMAT = `-q -F -t ext4 -b 4096 -I ${INODE_BYTES} -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES} ` +
   "-E lazy_itable_init=1,lazy_journal_init=1";
-/** Further options from {@linkcode LARGE_BYTES} on. By default the journal would take up to 1 GiB, and each 2 GiB a block to copy. */
+/**
+ * Additional mke2fs arguments for images of at least {@linkcode LARGE_BYTES}. By default, the journal would
+ * take up to 1 GiB, and every 2 GiB would have a metadata block that must be copied.
+ */
 const LARGE_FORMAT = "-J size=64 -G 256";
 const LARGE_BYTES = 16 * 2 ** 30;
 const CHECKSUM_BYTES = 32;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
-/** Number of requests that one call gives the disk at once. */
+/** Number of read requests that one call sends to the disk at a time. */
 const QUEUE_DEPTH = 4;
-/** Maximum number of blocks in one of them. */
+/** Maximum number of blocks in one read request. */
 const READ_BLOCKS = 16;
-/** Time after which a search for data yields to the event loop, milliseconds. */
+/** Time after which a search for data blocks yields to the event loop, in milliseconds. */
 const SLICE_MS = 2;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
 const BLOCK_COUNT_OFFSET = 1_028;
-/** Type of FUSE in statfs(2). Its daemon can accept `chattr +S` while the kernel goes on caching writes. */
+/**
+ * Magic number by which statfs(2) identifies FUSE. A FUSE daemon can accept `chattr +S` while the kernel
+ * keeps caching writes.
+ */
 const FUSE_SUPER_MAGIC = 0x6573_5546;
 
-/** What a catch-up or a comparison needs of an image. */
+/** The methods of an image that a resync or a comparison needs. */
 export type BlockImage = Pick<
   Image,
   "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "listData" | "checksums"
 >;
 
-/** What the images of a node share, so that many comparisons take no more threads, memory and seeks than one. */
+/**
+ * Hashing state that all images of a node share, so that many concurrent comparisons use no more threads,
+ * memory and seeks than one.
+ */
 export class Hashing {
   readonly turn = new Semaphore(1);
   /** Number of blocks that were hashed so far. */
@@ -56,8 +68,9 @@ export class Hashing {
 }
 
 /**
- * The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. The daemons must not use
- * O_DIRECT, because the agent's small writes could then put stale pages back.
+ * The sparse image file of a volume copy. The agent and the daemons see each other's writes through the page
+ * cache. The daemons must not use O_DIRECT, because the agent's small writes could then write stale pages
+ * back.
  */
 export class Image {
   /** Whether daemons that start from now on store written zeros as holes. */
@@ -69,7 +82,10 @@ export class Image {
     this.#calls = calls;
   }
 
-  /** QEMU's description of the file, as the node `disk`. Without a lock, because a back end starts before its predecessor ends. */
+  /**
+   * QEMU's `blockdev` options for the file, as the node `disk`. Locking is off, because a new back end starts
+   * before the previous one exits.
+   */
   get blockdev(): object {
     const file = {
       driver: "file",
@@ -82,8 +98,9 @@ export class Image {
   }
 
   /**
-   * Prepares the file for the one-trip path, or undoes that. Returns whether each write is now durable when it returns, and holes can be
-   * punched. No daemon may be using the file.
+   * Makes writes to the file synchronous, so that commits can take one round trip, or reverts that. Returns
+   * true if each write is now durable when it returns, and holes can be punched. No daemon may be using the
+   * file.
    */
   async setOneTrip(isWanted: boolean): Promise<boolean> {
     await using file = await open(this.path, "r+");
@@ -123,13 +140,16 @@ export class Image {
     return { sizeBytes, hasTrailer: stamp !== undefined };
   }
 
-  /** Returns the room for the file system, bytes. */
+  /** Returns the capacity that is available to the file system, in bytes. */
   async capacityBytes(): Promise<number> {
     const { sizeBytes, hasTrailer } = await this.layout();
     return sizeBytes - (hasTrailer ? TRAILER_BYTES : 0);
   }
 
-  /** Returns the number of blocks that are compared and copied: all but the one with the stamp, which is written last. */
+  /**
+   * Returns the number of blocks that are compared and copied. This excludes the block with the stamp, which
+   * is written last.
+   */
   async dataBlocks(): Promise<number> {
     const { sizeBytes, hasTrailer } = await this.layout();
     return sizeBytes / BLOCK_BYTES - Number(hasTrailer);
@@ -149,7 +169,10 @@ export class Image {
     }
   }
 
-  /** Makes the image end with a stamp at `sizeBytes`, durably. The write itself enlarges the file, so no crash leaves it without a stamp. */
+  /**
+   * Durably writes a stamp so that the image ends with it at `sizeBytes`. The write itself enlarges the file,
+   * so no crash can leave the image without a stamp.
+   */
   async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
     checkSize(sizeBytes);
     await using file = await open(this.path, "r+");
@@ -158,13 +181,16 @@ export class Image {
     await this.resize(sizeBytes);
   }
 
-  /** Changes the room for the file system. Throws `invalid`. */
+  /** Changes the capacity that is available to the file system. Throws `invalid`. */
   async setCapacity(capacityBytes: number): Promise<void> {
     const { hasTrailer } = await this.layout();
     await this.resize(capacityBytes + (hasTrailer ? TRAILER_BYTES : 0), { hasTrailer });
   }
 
-  /** Sets the size, and syncs the file. With `hasTrailer`, a stamp moves to the new end. Throws `invalid`. */
+  /**
+   * Sets the size of the image, and syncs the file. With `hasTrailer`, an existing stamp moves to the new
+   * end. Throws `invalid`.
+   */
   async resize(sizeBytes: number, { hasTrailer = false } = {}): Promise<void> {
     checkSize(sizeBytes);
     const stamp = hasTrailer && sizeBytes !== await this.sizeBytes() ? await this.stamp() : undefined;
@@ -173,7 +199,10 @@ export class Image {
     await syncFile(this.path);
   }
 
-  /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. Waits for the disk, but syncs no other page. */
+  /**
+   * Tests the disk by writing a zero to the first sector, which ext4 leaves empty for a boot loader. Waits
+   * for the disk, but syncs no other page.
+   */
   async probe(): Promise<void> {
     await using file = await open(this.path, constants.O_WRONLY | constants.O_DSYNC);
     await this.#calls.write(file.fd, new Uint8Array(1));
@@ -185,7 +214,8 @@ export class Image {
     const blocks: number[] = [];
     let yieldAtMs = performance.now() + SLICE_MS;
     for (const range of ranges) {
-      // SEEK_HOLE would need fewer calls, but has no bound: it locks the file until it has passed all extents before the next hole.
+      // SEEK_HOLE would need fewer calls, but its duration is unbounded: it locks the file until it has
+      // passed all extents before the next hole.
       for (let block = range.first; block < endOf(range); block++) {
         block = this.#nextData(file, block);
         if (block < endOf(range) && blocks.push(block) === MAX_LISTED_BLOCKS) return blocks;
@@ -198,8 +228,8 @@ export class Image {
   }
 
   /**
-   * Returns the checksums of blocks, concatenated; nothing if all are holes. Reads the disk, whose faults the page cache would hide.
-   * Other threads do the reading and hashing.
+   * Returns the concatenated checksums of blocks, or an empty array if all are holes. Reads directly from the
+   * disk, because the page cache would hide disk faults. The reading and hashing run on other threads.
    */
   async checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array> {
     const filled = rangesOf(await this.listData(rangesOf(blocks)), READ_BLOCKS);
@@ -250,7 +280,10 @@ export class Image {
   }
 }
 
-/** Returns the size of the file system by its superblock, bytes; zero in a blank image. A copy has fewer than 2^32 blocks of 4 KiB. */
+/**
+ * Returns the size of the file system in bytes according to its superblock, or zero for a blank image. Reads
+ * only the low 32 bits of the block count, because a copy has fewer than 2^32 blocks of 4 KiB.
+ */
 async function superblockSize(file: FileHandle): Promise<number> {
   const count = Buffer.alloc(4);
   await file.read(count, 0, count.length, BLOCK_COUNT_OFFSET);
@@ -297,7 +330,7 @@ export function checksum(block: Uint8Array): Uint8Array {
   return createHash("sha256").update(block).digest();
 }
 
-/** Runs up to {@linkcode QUEUE_DEPTH} workers, which share one iterator over the runs. */
+/** Runs up to {@linkcode QUEUE_DEPTH} workers, which share one iterator over the block ranges. */
 async function inParallel(
   runs: readonly BlockRange[],
   work: (runs: Iterable<BlockRange>) => Promise<void>,
@@ -306,7 +339,7 @@ async function inParallel(
   await allDone(runs.slice(0, QUEUE_DEPTH).map(() => work(shared)));
 }
 
-/** Returns a buffer for direct I/O. */
+/** Returns a buffer of `count` blocks that is aligned for direct I/O. */
 function alignedBlocks(count: number): Uint8Array<ArrayBuffer> {
   const buffer = new ArrayBuffer((count + 1) * BLOCK_BYTES);
   const excess = Deno.UnsafePointer.value(Deno.UnsafePointer.of(buffer)) % BigInt(BLOCK_BYTES);

@@ -46,7 +46,10 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #hashing = new Hashing();
   readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
-  /** Key of the installed daemon, once it is known to have all interfaces. */
+  /**
+   * Version key of the installed qemu-storage-daemon. Set once that version is known to have all required
+   * interfaces.
+   */
   #soundDaemon: string | undefined;
 
   constructor(options: BlockStoreOptions) {
@@ -88,7 +91,10 @@ export class QemuBlockStore implements BlockStore, Disposable {
     if (await exists(dir)) await run(["rmdir", "--ignore-fail-on-non-empty", "--", dir]);
   }
 
-  /** Like {@linkcode abort}, but first flushes a mounted volume, while that makes progress and until `deadline` aborts. */
+  /**
+   * Like {@linkcode abort}, but first flushes a mounted volume, for as long as the flush makes progress and
+   * `deadline` has not aborted.
+   */
   async end(id: string, deadline?: AbortSignal): Promise<void> {
     const { holder } = this.#copy(id);
     await untilAborted(holder.flush().then(() => holder.unmount()), deadline).catch((error) =>

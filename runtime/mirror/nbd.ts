@@ -15,7 +15,10 @@ const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] =
   0x67446698,
 ];
 const SECTOR_BYTES = 512;
-/** Length for which one request asks for the status, bytes. It has fewer blocks than QEMU's reply can have extents. */
+/**
+ * Length of the range in one block status request, in bytes. The range has fewer blocks than the maximum
+ * number of extents in QEMU's reply.
+ */
 const STATUS_BYTES = 2 ** 32 - BLOCK_BYTES;
 const RECEIVE_BYTES = 16 << 10;
 
@@ -23,14 +26,17 @@ const RECEIVE_BYTES = 16 << 10;
 export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix", path: "nbd" } }];
 
 /**
- * As much of a client of the Network Block Device protocol as is needed to probe this node's daemons and to read and set their dirty bitmaps,
- * which QMP cannot. Calls must not overlap. A waiting call ends with the disposal, and does not keep this process alive.
+ * A minimal client of the Network Block Device (NBD) protocol. It probes this node's daemons, and reads and
+ * sets their dirty bitmaps, which QMP cannot do. Calls must not overlap. A pending call fails on disposal,
+ * and does not keep this process alive.
  */
 export class NbdClient implements Disposable {
   readonly #connection: Deno.Conn;
-  /** Serves all small reads, because a slice of scattered blocks has thousands of replies. */
+  /**
+   * Receive buffer for all small reads, because a batch of scattered blocks produces thousands of replies.
+   */
   readonly #buffer = Buffer.alloc(RECEIVE_BYTES);
-  /** Received, but not yet parsed. */
+  /** Bytes that were received, but not yet parsed. */
   #unread = Buffer.alloc(0);
 
   private constructor(connection: Deno.Conn) {
@@ -38,7 +44,9 @@ export class NbdClient implements Disposable {
     connection.unref();
   }
 
-  /** Connects to the export `name`; with `hasBitmap`, also to its bitmap of the same name. */
+  /**
+   * Connects to the export `name`. With `hasBitmap`, also selects the export's dirty bitmap of the same name.
+   */
   static async open(
     daemon: Daemon,
     { name, hasBitmap = false, signal }: { name: string; hasBitmap?: boolean; signal?: AbortSignal },
@@ -63,7 +71,7 @@ export class NbdClient implements Disposable {
     await this.write(0, Buffer.alloc(SECTOR_BYTES));
   }
 
-  /** Writes at a position in bytes. */
+  /** Writes data at a byte offset. */
   async write(offset: number, data: Buffer): Promise<void> {
     await this.#send(encodeRequest(COMMAND.write, { offset, bytes: data.length }), data);
     await this.#reply(0);
@@ -84,7 +92,10 @@ export class NbdClient implements Disposable {
     await this.#request(COMMAND.flush, { bytes: 0 });
   }
 
-  /** Returns the bitmap's dirty blocks, in order; `sizeBytes` is the size of its disk. Sends all requests at once, because writes may wait. */
+  /**
+   * Returns the bitmap's dirty blocks, in order. `sizeBytes` is the size of the exported disk. Sends all
+   * requests at once, because the volume's writes may be blocked meanwhile.
+   */
   async dirtyRanges(sizeBytes: number): Promise<BlockRange[]> {
     const parts = Array.from({ length: Math.ceil(sizeBytes / STATUS_BYTES) }, (_, cookie) => {
       const offset = cookie * STATUS_BYTES;
@@ -132,7 +143,8 @@ export class NbdClient implements Disposable {
         counted(`qemu:dirty-bitmap:${name}`),
       );
     }
-    // With this option, the negotiation can be canceled at any point. The zeros ask for no further information.
+    // NBD_OPT_GO lets the negotiation be canceled at any point. The two zero bytes request no further
+    // information.
     await this.#option(OPTION.go, counted(name), Buffer.alloc(2));
   }
 
@@ -148,13 +160,16 @@ export class NbdClient implements Disposable {
     }
   }
 
-  /** Sends a request for the beginning of the disk, and waits for its reply. */
+  /** Sends a request at offset 0, and waits for the reply. */
   async #request(command: number, { bytes }: { bytes: number }): Promise<void> {
     await this.#send(encodeRequest(command, { bytes }));
     await this.#reply(command === COMMAND.read ? bytes : 0);
   }
 
-  /** Returns the next reply. A simple one does not state the length of its payload, which is `simpleBytes`. */
+  /**
+   * Returns the next NBD reply. A simple reply does not state the length of its payload, so the caller passes
+   * it as `simpleBytes`.
+   */
   async #reply(simpleBytes: number): Promise<[cookie: number, payload: Buffer]> {
     const header = await this.#read(16);
     const cookie = header.readUInt32BE(12);
@@ -184,15 +199,21 @@ export class NbdClient implements Disposable {
   }
 }
 
-/** Connections to the exports of one daemon, which stay open, because a handshake costs several times as much as a probe. */
+/**
+ * A pool of NBD connections to the exports of one daemon. The connections stay open, because a handshake
+ * costs several times as much as a probe.
+ */
 export class NbdPool implements Disposable {
-  /** Those that are not in use, by the name of their export. */
+  /** Connections that are not in use, by the name of their export. */
   readonly #idle = new Map<string, NbdClient>();
   #isClosed = false;
 
   constructor(readonly daemon: Daemon) {}
 
-  /** Runs `work` with a connection to the export `name`, which is closed if it throws. Calls for one export must not overlap. */
+  /**
+   * Runs `work` with a connection to the export `name`. The connection is closed if `work` throws. Calls for
+   * the same export must not overlap.
+   */
   async use(name: string, work: (client: NbdClient) => Promise<void>): Promise<void> {
     using owned = new DisposableStack();
     const client = owned.use(this.#idle.get(name) ?? await NbdClient.open(this.daemon, { name }));
@@ -203,7 +224,7 @@ export class NbdPool implements Disposable {
     owned.move();
   }
 
-  /** Closes the connections; those that are in use, when their work ends. */
+  /** Closes the idle connections. A connection that is in use is closed when its work finishes. */
   [Symbol.dispose](): void {
     this.#isClosed = true;
     for (const client of this.#idle.values()) client[Symbol.dispose]();
@@ -215,14 +236,14 @@ function encodeRequest(command: number, { cookie = 0, offset = 0, bytes = 0 }): 
   return words(REQUEST_MAGIC, command, 0, cookie, Math.floor(offset / 2 ** 32), offset % 2 ** 32, bytes);
 }
 
-/** Encodes numbers with 32 bits each. */
+/** Encodes numbers as 32-bit big-endian integers. */
 function words(...values: number[]): Buffer {
   const buffer = Buffer.allocUnsafe(4 * values.length);
   values.forEach((value, index) => buffer.writeUInt32BE(value, 4 * index));
   return buffer;
 }
 
-/** Encodes ASCII text after its length. */
+/** Encodes ASCII text with a 32-bit length prefix. */
 function counted(text: string): Buffer {
   return Buffer.concat([words(text.length), Buffer.from(text)]);
 }

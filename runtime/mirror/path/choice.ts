@@ -1,53 +1,64 @@
 /**
- * Which data path a mounted volume has, and why. See docs/explanations/mirrors.md.
+ * Determines which data path a mounted volume uses, which decides how many round trips a commit takes, and
+ * explains why. See docs/explanations/mirrors.md.
  *
  * @module
  */
 import type { DataPath } from "../contract.ts";
 
-/** What keeps a volume from the one-trip path. */
+/** The reason why a volume's commits cannot take a single round trip. */
 export type Obstacle = Omit<DataPath, "kind">;
 
 /** How a front end was set up. */
 export interface FrontMode {
-  /** Absent on the one-trip path, where it asks for each write to be durable (FUA), and passes no flush on. */
+  /**
+   * The reason why commits take two round trips. If absent, they take one: the front end asks for each write
+   * to be durable (FUA), and forwards no flushes.
+   */
   obstacle?: Obstacle;
-  /** Whether it passes discards on. */
+  /** Whether the front end forwards discards to the copies. */
   canTrim: boolean;
 }
 
-/** What is known about a mount. */
+/** The properties of a mount that determine its data path. */
 interface MountFacts {
   mode: FrontMode;
   hasDirectIo: boolean;
-  /** Ids of the served peers that need flushes. */
+  /** Ids of the served peers that need a separate flush after a write. */
   slowPeers: readonly string[];
 }
 
 /**
- * For QEMU 10.0, 10.1 and 10.2, the first release with the fix "fuse: Copy write buffer content before polling" (commit a3fcbca0ef, which
- * 11.0.0 has too), by the announcements of the stable releases.
+ * For QEMU 10.0, 10.1 and 10.2, the first patch release with the fix "fuse: Copy write buffer content before
+ * polling", according to the announcements of the stable releases. The fix is commit a3fcbca0ef, which 11.0.0
+ * also has.
  */
 const FIRST_FIXED_PATCH = [9, 5, 2];
-/** From this last number on, a version of QEMU is a snapshot or a candidate of the next series. */
+/**
+ * A QEMU version with at least this patch number is a development snapshot or release candidate of the next
+ * series.
+ */
 const FIRST_UNRELEASED_PATCH = 50;
 
 const REFUSES_FLAG = "does not support synchronous files (chattr +S) or holes";
 
-/** The holder's own image cannot be prepared for the one-trip path. */
+/** Reason for slower commits: the primary's own image does not support synchronous writes or holes. */
 export const SLOW_IMAGE: Obstacle = { reason: `the file system of its node ${REFUSES_FLAG}` };
-/** FUSE cannot be limited to one write at a time. */
+/** Reason for slower commits: FUSE cannot be limited to one write at a time. */
 export const NO_FUSE_CONTROL: Obstacle = {
   reason:
     "its node's QEMU needs one write at a time, and that limit cannot be set in the fusectl file system",
 };
 
-/** Returns the obstacle that a peer is if it has declined the one-trip path. */
+/** Returns the reason for slower commits if a peer cannot make each write durable before acknowledging it. */
 export function slowPeer(peerId: string): Obstacle {
   return { peerId, reason: `a mirror has a file system that ${REFUSES_FLAG}` };
 }
 
-/** Returns why the daemon that prints this for `--version` must get one write at a time; undefined if its version is safe. */
+/**
+ * Checks the output of qemu-storage-daemon's `--version`. Returns the reason why this version must get one
+ * write at a time, or undefined if it handles parallel writes safely.
+ */
 export function versionObstacle(output: string): Obstacle | undefined {
   const [version = "of an unknown version", ...parts] = /(\d+)\.(\d+)\.(\d+)/.exec(output) ?? [];
   const [major, minor, patch] = parts.map(Number);
@@ -60,7 +71,7 @@ export function versionObstacle(output: string): Obstacle | undefined {
   };
 }
 
-/** Returns the path of a mount. */
+/** Returns the data path of a mount, with an explanation for users. */
 export function describePath({ mode, hasDirectIo, slowPeers }: MountFacts): DataPath {
   if (!hasDirectIo) {
     if (mode.obstacle?.reason === NO_FUSE_CONTROL.reason) return { kind: "buffered", ...mode.obstacle };

@@ -8,15 +8,20 @@ import { Daemon, DAEMON_PROGRAM } from "../daemon.ts";
 import { type Obstacle, versionObstacle } from "./choice.ts";
 import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
 
-/** Size of the test's write, which FUSE splits into parallel requests of at most 1 MiB; bytes. */
+/** Size of the test write, in bytes. FUSE splits the write into parallel requests of at most 1 MiB. */
 const TEST_BYTES = 4 << 20;
-/** Rate at which some of these requests still wait when the next one arrives. */
+/**
+ * Throttled rate of the test write, low enough that some requests are still pending when the next one
+ * arrives.
+ */
 const TEST_BYTES_PER_SECOND = 16 << 20;
 const TIMEOUT_MS = 30_000;
 
 /**
- * Returns why this node's QEMU must get one write at a time; undefined if both its version and a test allow parallel ones. Runs once
- * for each installed program. The copy must have no front end: the test takes its place, so that it is removed like one after a crash.
+ * Returns the reason why this node's QEMU must get one write at a time, or undefined if both its version and
+ * a test allow parallel writes. Runs once for each installed version. The copy must have no front end,
+ * because the test daemon uses the front end's directory, so that it is cleaned up in the same way after a
+ * crash.
  */
 export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
   const { results, turn } = context.checkedDaemons;
@@ -36,7 +41,10 @@ export async function checkDaemon(context: CopyContext, signal: AbortSignal): Pr
   }
 }
 
-/** Returns the path of qemu-storage-daemon, and a key that changes when it is upgraded. Throws if it is missing. */
+/**
+ * Returns the path of qemu-storage-daemon, and a key that changes when the program is upgraded. Throws if the
+ * program is missing.
+ */
 export async function installedDaemon(
   { daemonProgram }: Pick<CopyContext, "daemonProgram">,
 ): Promise<{ program: string; key: string }> {

@@ -12,7 +12,10 @@ export function sideFile(dir: string): string {
   return `${dir}/side`;
 }
 
-/** Creates a mount point, and returns the option with which a daemon exports a node there. With `writethrough`, each write has FUA. */
+/**
+ * Creates a mount point, and returns the daemon option that exports a block node there through FUSE. With
+ * `writethrough`, each write has the flag FUA (force unit access).
+ */
 export async function createFuseFile(
   path: string,
   { node, writethrough = false }: { node: string; writethrough?: boolean },
@@ -36,7 +39,8 @@ export async function limitRequests(
 ): Promise<void> {
   const [, minor] = readMounts().findLast((mount) => mount.path === path)!.device.split(":");
   const setting = `${CONNECTIONS}/${minor}/max_background`;
-  // statfs waits for the handshake, in which the daemon could set a limit of its own, but never for a mirror.
+  // Call statfs first, to wait for the FUSE handshake, in which the daemon could set its own limit. statfs
+  // never waits for a mirror.
   const script =
     'stat --file-system -- "$0" && echo "$2" >"$1" && read -r found <"$1" && [ "$found" = "$2" ]';
   const command = existsSync(setting)
