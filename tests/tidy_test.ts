@@ -90,6 +90,22 @@ const AGENT_ORDER: readonly string[] = [
   ...GROUND_FLOOR,
 ];
 
+/** The layers of cli/commands/apps/, from the top down: each may import only from itself and those after it. "." has the commands. */
+const APPS_LAYERS = [
+  ".",
+  "checkout",
+  "steps",
+  "journal",
+  "data",
+  "images",
+  "plan",
+  "mounts",
+  "project",
+  "consent",
+  "rollout",
+  "deployment",
+];
+
 /** Pattern of side effects that are forbidden in decision cores: sockets, clocks, randomness. */
 const IMPURE =
   /\b(Deno\.|setTimeout|setInterval|Date\.now|new Date\(|performance\.|Math\.random|crypto\.getRandom)/;
@@ -144,6 +160,39 @@ Deno.test("imports inside agent/ follow the order of wings and features", () => 
   assert.equal(isUpward("agent/workloads/manager.ts", "agent/storage/volumes/leases.ts"), true);
   assert.equal(isUpward("agent/storage/volumes/mod.ts", "agent/storage/mirrors/mod.ts"), true);
   assert.equal(isUpward("agent/storage/mirrors/mod.ts", "agent/storage/mod.ts"), true);
+});
+
+Deno.test("imports inside cli/commands/apps/ follow the order of its layers", () => {
+  const wrong = code.flatMap(({ path, text }) =>
+    imports(path, text).filter((target) => isUpwardInApps(path, target)).map((target) =>
+      `${path} imports ${target}`
+    )
+  );
+  assert.deepEqual(wrong, []);
+  const apps = "cli/commands/apps";
+  assert.equal(isUpwardInApps(`${apps}/mounts/mod.ts`, `${apps}/steps/plan.ts`), true);
+  assert.equal(isUpwardInApps(`${apps}/steps/plan.ts`, `${apps}/up.ts`), true);
+  assert.equal(isUpwardInApps(`${apps}/steps/plan.ts`, `${apps}/mounts/mod.ts`), false);
+  assert.throws(() => isUpwardInApps(`${apps}/misc/a.ts`, "cli/io.ts"), /misc/);
+  const header = code.find(({ path }) => path === `${apps}/mod.ts`)!.text.match(HEADER)![0];
+  assert.deepEqual([...header.matchAll(/^ \* - (\w+)\//gm)].map(([, name]) => name), APPS_LAYERS.slice(1));
+});
+
+Deno.test("up loads the migration in one place, and only when it is needed", () => {
+  const isMigration = (path: string) => path.startsWith("cli/commands/migration/");
+  const loaders = code.filter(({ path, text }) =>
+    path.startsWith("cli/commands/apps/") && imports(path, text).some(isMigration)
+  );
+  assert.deepEqual(loaders.map(({ path }) => path), ["cli/commands/apps/docker.ts"]);
+  const withoutDynamicImports = new Map(
+    code.map(({ path, text }) => [path, text.replaceAll("import(", "(")]),
+  );
+  const loaded = new Set(["cli/commands/apps/up.ts"]);
+  for (const path of loaded) {
+    for (const target of imports(path, withoutDynamicImports.get(path) ?? "")) loaded.add(target);
+  }
+  assert.ok(loaded.has("cli/commands/apps/docker.ts"));
+  assert.deepEqual([...loaded].filter(isMigration), []);
 });
 
 Deno.test("each wing has a mod.ts that says what it is for, and names its features", () => {
@@ -207,7 +256,7 @@ Deno.test("commands read the files of a project only through openPath", () => {
     /(?<!import \{ ((exists|l?stat|statfs|readdir)Sync,? )+\} from )"node:fs\b/,
   ];
   const readers = code.filter(({ path, text }) =>
-    /^cli\/(compose\/|commands\/(apps\/|lifecycle\/|project\.ts))/.test(path) &&
+    /^cli\/(compose\/|commands\/(apps\/|migration\/|lifecycle\/|project\.ts))/.test(path) &&
     ways.some((way) => way.test(withoutComments(text)))
   );
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
@@ -215,12 +264,12 @@ Deno.test("commands read the files of a project only through openPath", () => {
     "cli/commands/apps/consent/state.ts",
     "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
+    "cli/commands/apps/deployment/notes.ts",
+    "cli/commands/apps/deployment/root.ts",
+    "cli/commands/apps/journal/files.ts",
     "cli/commands/migration/docker/engine.ts",
     "cli/commands/migration/from_docker/left_mounts.ts",
     "cli/commands/migration/from_docker/survey.ts",
-    "cli/commands/apps/journal/files.ts",
-    "cli/commands/apps/deployment/root.ts",
-    "cli/commands/apps/deployment/notes.ts",
     "cli/compose/project_path.ts",
   ]);
 });
@@ -239,7 +288,8 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
     [
       // These pass the project to a module that asks for consent.
       "cli/commands/apps/consent/user_home.ts",
-      "cli/commands/apps/up.ts",
+      "cli/commands/apps/steps/load.ts",
+      "cli/commands/migration/from_docker/migrate.ts",
       "cli/commands/apps/project/read_project.ts",
       "cli/commands/migration/to_docker/mod.ts",
       "cli/commands/migration/to_docker/selection.ts",
@@ -361,6 +411,17 @@ function isUpward(path: string, target: string): boolean {
     const at = AGENT_ORDER.indexOf(isInFeature ? feature : wing);
     assert.notEqual(at, -1, `${each} has no place in WINGS`);
     return at;
+  });
+  return from !== undefined && to !== undefined && to < from;
+}
+
+/** Reports whether an import inside cli/commands/apps/ leads to a higher layer. */
+function isUpwardInApps(path: string, target: string): boolean {
+  const [from, to] = [path, target].map((each) => {
+    if (!each.startsWith("cli/commands/apps/")) return undefined;
+    const [layer] = dirname(each.slice("cli/commands/apps/".length)).split("/");
+    assert.ok(APPS_LAYERS.includes(layer), `${each} has no place in APPS_LAYERS`);
+    return APPS_LAYERS.indexOf(layer);
   });
   return from !== undefined && to !== undefined && to < from;
 }

@@ -1,7 +1,20 @@
 /**
- * The commands for applications: `up`, `deploy`, `apps`, and their changes (changes.ts).
- * deploy.ts reads the Compose files, asks for consent, prepares images and volumes, and calls the agent.
- * The agent performs each rollout; rollout.ts only shows it.
+ * The commands for applications. This file declares their flags, and the other files in this directory implement them. Start with up.ts,
+ * which shows the steps of `up` and `deploy`. The subdirectories are layers, and each imports only from the layers below it:
+ *
+ * - checkout/: the command `checkout`, which makes this node the home node of a project.
+ * - steps/: the steps of `up`.
+ * - journal/: rolls back a deployment that has stopped services, even if its command is killed.
+ * - data/: seeds volumes, converts directories to managed directories, and waits for the first backup and the copies.
+ * - images/: builds images.
+ * - plan/: the plan to which the user agrees, and the offers of backups and HTTPS.
+ * - mounts/: decides whether a host path becomes a bind mount, a managed directory or a copy.
+ * - project/: reads the Compose files, and applies the flags of `up`.
+ * - consent/: asks before a project gets files from outside its directory.
+ * - rollout/: prints the progress of a rollout, which the agent performs.
+ * - deployment/: the types and helpers that all layers share.
+ *
+ * Migration from and to Docker is in ../migration/, which only docker.ts loads.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -57,9 +70,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(switchOption("--quiet-build", "do not print progress"))
     .addOption(impliedOption("--no-color"))
     .action(async (services, options) => {
-      const { deploy } = await import("./up.ts");
+      const { runUp } = await import("./up.ts");
       finish(
-        await deploy(
+        await runUp(
           services,
           { ...options, isUp: true },
           options.quietBuild ? { ...io, isQuiet: true } : io,
@@ -72,8 +85,8 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(impliedOption("--wait"))
     .addOption(impliedOption("--remove-orphans"))
     .action(async (services, options) => {
-      const { deploy } = await import("./up.ts");
-      finish(await deploy(services, options, io));
+      const { runUp } = await import("./up.ts");
+      finish(await runUp(services, options, io));
     });
   addImageCommands(program, io, finish);
   addConfigCommand(program, io, finish);

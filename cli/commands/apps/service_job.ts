@@ -17,11 +17,11 @@ import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import { deployProject } from "./up.ts";
+import { up } from "./up.ts";
 import { buildsOf, readProject, selectServices } from "./project/read_project.ts";
 import type { DeployOptions, Mounting } from "./deployment/deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
-import { refuseDockerWriters } from "../migration/coexistence/writers.ts";
+import { loadMigrationIfDockerIsInstalled } from "./docker.ts";
 import { isRootOnNode } from "./deployment/root.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
@@ -76,7 +76,9 @@ export async function startServiceJob(
   const project = withJob(read, { name, flags, isAtHome: kind.isAtHome });
   const { application } = project;
   const mounting = { ...command, ...kind, project };
-  if (isRootOnNode(command)) await refuseDockerWriters(application.services, mounting);
+  if (isRootOnNode(command)) {
+    await (await loadMigrationIfDockerIsInstalled(io))?.refuseDockerWriters(application.services, mounting);
+  }
   checkChoices(application.services, options);
   await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });
@@ -199,7 +201,7 @@ async function provide(
   );
   const code = missing.length === 0
     ? exitCode.ok
-    : await deployProject(project, { ...options, services: missing }, io);
+    : await up(missing, { ...options, loaded: { project, services: missing } }, io);
   const services = present.filter(({ name, ready, replicas }) =>
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);

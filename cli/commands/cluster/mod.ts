@@ -428,7 +428,8 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     .argument("<journal>", "path of the deploy's journal file")
     .action(async (path) => {
       const { guard } = await import("../apps/journal/guard.ts");
-      finish(await guard(path, io));
+      const { loadRecovery } = await import("../apps/docker.ts");
+      finish(await guard(path, { loadRecovery, io }));
     });
 }
 

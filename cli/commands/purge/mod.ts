@@ -16,6 +16,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
+import { loadRecovery } from "../apps/docker.ts";
 import { JOURNALS, openJournals } from "../apps/journal/files.ts";
 import { awaitJournal } from "../apps/journal/guard.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
@@ -85,7 +86,7 @@ async function awaitDeployments(command: PurgeCommand): Promise<void> {
   const { application, options, io } = command;
   if (!isRootOnNode(command)) return;
   for (const path of openJournals(resolve(options.dataDir, JOURNALS))) {
-    await awaitJournal(path, { application, io });
+    await awaitJournal(path, { application, loadRecovery, io });
   }
 }
 

@@ -40,6 +40,13 @@ interface Past {
   isDownInDocker?: boolean;
 }
 
+/** The option with which a migration tells what the project has mounted in Docker. */
+export interface DockerMountOptions {
+  bindSourcesInDocker?(project: ProjectKey, io: ProjectSource["io"]): Promise<string[]>;
+}
+
+type Source = ProjectSource & { options: DockerMountOptions };
+
 type Reading = ComposeApplication | UsageError;
 
 /**
@@ -48,7 +55,7 @@ type Reading = ComposeApplication | UsageError;
  */
 export async function readWithUserHome(
   input: ComposeInput,
-  source: ProjectSource,
+  source: Source,
 ): Promise<ComposeApplication> {
   const first = tryReading(input);
   const isRead = !(first instanceof UsageError);
@@ -92,7 +99,7 @@ export async function rememberUserHome({ project, io }: Pick<Deployment, "projec
   }
 }
 
-async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Promise<Past> {
+async function pastOf(project: ProjectKey, { options, io }: Source): Promise<Past> {
   const application = project.application.name;
   if (!isRootOnNode({ options, io })) {
     // Each machine has its own home directories, so only deployments from this machine count.
@@ -107,7 +114,7 @@ async function pastOf(project: ProjectKey, { options, io }: ProjectSource): Prom
     ...folders?.rootMounts.flatMap(({ mount }) => realPathOf(mount!, folders) ?? []) ?? [],
     ...folders?.origins.filter(({ kind }) => kind === "node").map(({ path }) => path) ?? [],
   ].map(realPath);
-  const inDocker = options.fromDocker && !isDeployed ? await pathsInDocker(project, io) : [];
+  const inDocker = isDeployed ? [] : await options.bindSourcesInDocker?.(project, io) ?? [];
   if (inDocker.length > 0) return { paths: inDocker };
   if (!isDeployed && paths.length === 0 && folders?.claims === undefined) {
     return { paths: [], isDownInDocker: options.fromDocker };
@@ -129,25 +136,6 @@ function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): string | 
   } catch {
     return undefined; // the state file is missing or damaged
   }
-}
-
-/**
- * Returns the sources of a project's bind mounts in Docker. They reveal whether the project was started with
- * `sudo`.
- */
-async function pathsInDocker(
-  { application, folder }: ProjectKey,
-  io: ProjectSource["io"],
-): Promise<string[]> {
-  const { DockerEngine } = await import("../../migration/docker/engine.ts");
-  const { projectsNamed, projectsOf } = await import("../../migration/docker/project.ts");
-  // Ignore errors here. The migration later reports why Docker does not respond.
-  const docker = await DockerEngine.find(io)?.state().catch(() => undefined);
-  if (docker === undefined) return [];
-  const containers = projectsNamed(application.name, { projects: projectsOf(docker), folders: [folder] })
-    .flatMap(({ containers }) => containers);
-  return containers.flatMap(({ Mounts }) => Mounts).filter(({ Type }) => Type === "bind")
-    .map(({ Source }) => realPath(Source));
 }
 
 /** Returns the home directories that contain any of these paths. */

@@ -40,7 +40,7 @@ export async function takeFirstBackup(
  * mirrors.
  */
 export async function volumesToBackUp(planned: Planned): Promise<string[]> {
-  const { project: { application }, known, cover, move } = planned;
+  const { project: { application }, known, cover, migration } = planned;
   const covered = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
     application.services.filter(({ name }) =>
       planned.services.length === 0 || planned.services.includes(name)
@@ -48,7 +48,7 @@ export async function volumesToBackUp(planned: Planned): Promise<string[]> {
       .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template!).includes(volume))
       .map((service) => ({ service, volume }))
   );
-  const all = [...covered, ...move?.copies ?? []];
+  const all = [...covered, ...migration?.volumes ?? []];
   if (all.length === 0) return [];
   const wanted = await protectionOf(application, planned);
   return [

@@ -15,6 +15,7 @@ import { rootAccess } from "../deployment/root.ts";
 import type { Changes, Journal } from "../deployment/changes.ts";
 import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
+import type { Recovering } from "./guard.ts";
 
 /** The undo journal of one command. It is kept only in memory until {@linkcode begin} is called. */
 export class CommandJournal implements Journal, AsyncDisposable {
@@ -31,12 +32,14 @@ export class CommandJournal implements Journal, AsyncDisposable {
   /** The command must write all its output through this object, so that the output is logged. */
   readonly output: LoggedOutput;
   readonly #folder: string | undefined;
+  readonly #loadRecovery: Recovering["loadRecovery"];
   readonly #held = new DisposableStack();
   #file?: { path: string; content: StoredJournal };
 
-  constructor(command: Pick<Deployment, "project" | "options" | "io">) {
+  constructor(command: Pick<Deployment, "project" | "options" | "io"> & Recovering) {
     const { options, io } = command;
     this.output = new LoggedOutput(io);
+    this.#loadRecovery = command.loadRecovery;
     const parent = io.startDetached && (rootAccess(command) ? options.dataDir : stateFolder(io));
     this.#folder = parent && resolve(parent, JOURNALS);
   }
@@ -47,7 +50,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
    */
   async awaitEarlier(application: string): Promise<void> {
     for (const path of this.#folder === undefined ? [] : openJournals(this.#folder)) {
-      await (await import("./guard.ts")).awaitJournal(path, { application, io: this.output.io });
+      const { awaitJournal } = await import("./guard.ts");
+      await awaitJournal(path, { application, loadRecovery: this.#loadRecovery, io: this.output.io });
     }
   }
 
@@ -110,6 +114,11 @@ export class CommandJournal implements Journal, AsyncDisposable {
     await Deno.remove(`${this.#file.path}.json`);
     await syncDirectory(this.#folder!);
     this.#file = undefined;
+  }
+
+  /** Writes the error that stops the command to the log, because the terminal may be gone. */
+  logFailure(error: unknown): void {
+    this.output.log(`hypercore: ${reasonOf(error)}\n`);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

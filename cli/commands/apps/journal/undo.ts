@@ -1,27 +1,27 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { findApplication } from "../../../client/names.ts";
-import { restoreBarrier } from "../../migration/docker/barrier.ts";
-import { DockerEngine } from "../../migration/docker/engine.ts";
-import { returnToDocker, type Undoing } from "../../migration/from_docker/undo.ts";
 import { followRollout } from "../rollout/rollout.ts";
 import type { Journal, StoppedServices } from "../deployment/changes.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+
+/** How a rollback reaches the agent and the user. */
+export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Restarts what a deployment has stopped. Idempotent. Throws `CommandError` if the agent or Docker does not
- * respond.
- *
- * Returns `serving` if clients may already have reached the migrated application, which is then kept. Returns
- * `rolling out` if a rollout must finish before the undo can continue.
+ * Reverses the changes in a journal. Can be repeated, and throws `CommandError` if the agent or Docker does not respond. Returns
+ * `rolling out` if a rollout must finish first. Returns `serving` if clients may have reached a migrated application, which then stays.
  */
+export type Undo = (
+  journal: Pick<Journal, "changes" | "save">,
+  undoing: Undoing,
+) => Promise<"undone" | "serving" | "rolling out">;
+
+/** The {@linkcode Undo} of a plain deployment: restarts the services that it has stopped. */
 export async function undoChanges(
   journal: Pick<Journal, "changes" | "save">,
   undoing: Undoing,
-): Promise<"undone" | "serving" | "rolling out"> {
-  if (!await returnToDocker(journal, undoing)) return "serving";
-  for (const lifted of journal.changes.liftedBarriers) {
-    await restoreBarrier(lifted, DockerEngine.find(undoing.io)!);
-  }
+): Promise<"undone" | "rolling out"> {
   for (const stopped of journal.changes.stoppedServices) {
     const state = await findApplication(undoing.api, stopped.application);
     if (state?.status === "rolling out") return "rolling out";

@@ -1,8 +1,12 @@
 import { clone, create } from "@bufbuild/protobuf";
-import { type DeployRequest, DeployRequestSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type DeployRequest,
+  DeployRequestSchema,
+  type Service,
+  type TakeOver,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Consent } from "../consent/review.ts";
-import type { Deployment } from "../deployment/deployment.ts";
-import type { MovePlan } from "../../migration/from_docker/plan.ts";
+import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
 import type { CoverPlan } from "../mounts/cover_plan.ts";
 import { type MountPlan, pendingPaths } from "../mounts/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
@@ -13,11 +17,29 @@ export interface Planned extends Readonly<Deployment> {
   readonly mounts: MountPlan;
   readonly cover: CoverPlan;
   /** The plan for migrating the project from Docker. Set only with `--from-docker`. */
-  readonly move?: MovePlan;
+  readonly migration?: Migration;
   /** This deployment's sections of the confirmation prompt. */
   readonly paragraphs: readonly Paragraph[];
   /** Fields for the result of `--json`. */
   readonly json: Readonly<Record<string, unknown>>;
+}
+
+/** What a migration from Docker adds to the plan of a deployment. */
+export interface Migration {
+  /** The directories of Docker's volumes, from which the application's volumes are seeded. */
+  readonly volumeDirectories: readonly CopiedFolder[];
+  /** The seeded volumes, each with a service that mounts it. */
+  readonly volumes: readonly { volume: string; service: Service }[];
+  /** Sent as `DeployRequest.take_over`. */
+  readonly takeOver: TakeOver;
+  /** If set, it overrides `--pull`. */
+  readonly pullPolicy?: string;
+  /** The migration's part of the question. */
+  readonly paragraph: Paragraph;
+  /** The migration's fields in the result of `--json`. */
+  readonly json: object;
+  /** Tells the user what to change now that the cluster runs the project. */
+  reportSuccess(): Promise<void>;
 }
 
 /** A plan that is being carried out. */
@@ -32,22 +54,17 @@ export interface Attempt extends Planned {
  * Returns the plan together with its `DeployRequest`. The request is a deep copy, so changing it leaves the
  * plan intact.
  */
-export function attemptOf(planned: Planned): Attempt {
-  const { project: { application }, mounts, move, services, recreated, options, isDryRun } = planned;
-  // The agent would reject a service with `pull_policy: never` before its image has been imported from
-  // Docker.
-  const neverPulls = move?.images.some(({ services }) =>
-    services.some(({ pullPolicy }) => pullPolicy === "never")
-  );
+export function attemptOf<P extends Planned>(planned: P): P & Attempt {
+  const { project: { application }, mounts, migration, services, recreated, options, isDryRun } = planned;
   const request = create(DeployRequestSchema, {
     application,
     services,
     recreated,
     backup: options.backup,
     copies: options.copies,
-    pullPolicy: neverPulls ? "missing" : options.pull,
+    pullPolicy: migration?.pullPolicy ?? options.pull,
     keepsBuilds: options.build === false && !options.fromDocker,
-    takeOver: move?.takeOver,
+    takeOver: migration?.takeOver,
     dryRun: isDryRun,
     pendingPaths: isDryRun ? pendingPaths(mounts, { isDryRun }) : [],
   });

@@ -7,11 +7,14 @@ import { serviceNameOf } from "../../../parse/values.ts";
 import { requireFilesHere } from "../../away_folder.ts";
 import { composeInput } from "../../project.ts";
 import type { DeployOptions } from "../deployment/deployment.ts";
-import { readWithUserHome } from "../consent/user_home.ts";
+import { type DockerMountOptions, readWithUserHome } from "../consent/user_home.ts";
+
+/** The options that decide how a project is read. */
+export type ReadOptions = DeployOptions & DockerMountOptions;
 
 /** Reads the Compose files that the options select. */
 export async function readProject(
-  options: DeployOptions & { services: readonly string[] },
+  options: ReadOptions & { services: readonly string[] },
   io: Io,
 ): Promise<ComposeApplication> {
   const input = composeInput(options, io);

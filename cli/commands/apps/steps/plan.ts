@@ -1,69 +1,36 @@
-/**
- * Creates the `Deployment` for a project. Like the other steps before the confirmation prompt, this makes no
- * change of its own on any machine.
- */
+/** Steps 2 and 3 of `up`: decide what the deployment will do, and ask for consent. Planning changes nothing on any machine. */
 
-import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";
-import type { ComposeApplication } from "../../../compose/types.ts";
-import { CommandError } from "../../../exit.ts";
 import type { Note } from "../../../output/notes.ts";
-import { offerBackup } from "../plan/backup_offer.ts";
 import { grantConsent } from "../consent/mod.ts";
 import { consentParagraph, reviewConsent } from "../consent/review.ts";
-import { statePath } from "../consent/state.ts";
-import { planCopyRecord } from "../mounts/copy_record.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { DockerEngine } from "../../migration/docker/engine.ts";
-import { checkMove, describeMove, planMove } from "../../migration/from_docker/mod.ts";
-import { pathsInDocker } from "../../migration/coexistence/other_projects.ts";
-import { type MovePlan, volumeFolders } from "../../migration/from_docker/plan.ts";
-import type { JointMove } from "../../migration/from_docker/survey.ts";
-import type { CommandJournal } from "../journal/mod.ts";
-import { chooseKind } from "../mounts/choice.ts";
-import { diskChangeParagraph } from "../mounts/disks.ts";
-import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/plan_text.ts";
-import { checkProjectFolder, hostMountsOf, planHome } from "../mounts/home.ts";
-import { confirmReverts } from "../mounts/home_questions.ts";
-import { knownFolders } from "../mounts/known_folders.ts";
-import { planMounts } from "../mounts/mod.ts";
-import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
-import type { Planned } from "../plan/planned.ts";
-import { NotePrinter } from "../deployment/notes.ts";
 import { textOf } from "../deployment/question.ts";
+import { planCopyRecord } from "../mounts/copy_record.ts";
+import { diskChangeParagraph } from "../mounts/disks.ts";
+import type { ForeignPath } from "../mounts/folders_to_cover.ts";
+import { checkProjectFolder, hostMountsOf } from "../mounts/home.ts";
+import { confirmReverts } from "../mounts/home_questions.ts";
+import { planMounts } from "../mounts/mod.ts";
+import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/plan_text.ts";
+import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
+import type { Migration, Planned } from "../plan/planned.ts";
 
-export async function deploymentOf(
-  project: ComposeApplication,
-  command: Pick<Deployment, "services" | "recreated" | "options" | "api" | "io"> & {
-    journal: CommandJournal;
-  },
-): Promise<Deployment> {
-  const { options, journal, api, io } = command;
-  const { name } = project.application;
-  const isDryRun = options.dryRun === true;
-  const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
-  const action = `Cannot deploy "${name}"`;
-  if (options.fromDocker) checkMove({ ...command, project });
-  if (!isDryRun) await journal.awaitEarlier(name);
-  const known = await knownFolders(project, { api, action });
-  const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
-  const kind = chooseKind({ ...command, project, known, action });
-  project.application.wantsCopies = kind.options.inPlace === false;
-  project.application.home = planHome({ ...command, ...kind, project, known, action });
-  project.application.trustsTokens = options.trustTokens;
-  const outdated = outdatedProblem(known.folders);
-  if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
-  const deployment = { ...command, ...kind, project, known, isDryRun, action, notes };
-  return {
-    ...deployment,
-    options: { ...kind.options, backup: options.backup ?? await offerBackup(deployment) },
-  };
+/** What planning needs to know from Docker. It is implemented in ../../migration/, once for a plain `up` and once for `--from-docker`. */
+export interface DockerPlanner<M extends Migration | undefined> {
+  /** Returns the host paths that Docker's other projects and containers use. */
+  pathsInUse(): Promise<ForeignPath[]>;
+  /** Decides about the data that Docker has of this project: plans its migration, or asks before the application starts without it. */
+  planData(): Promise<M>;
 }
 
 /**
  * Plans a deployment: completes the application, prints its notes, and returns the work needed besides the
  * rollout. Changes nothing on disk or in the cluster.
  */
-export async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned> {
+export async function plan<M extends Migration | undefined>(
+  deployment: Deployment,
+  docker?: DockerPlanner<M>,
+): Promise<Planned & { migration?: M }> {
   const { project, options, notes } = deployment;
   const { application } = project;
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
@@ -77,10 +44,10 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   }));
   const { mounts, cover } = await planMounts({
     ...deployment,
-    pathsInDocker: () => pathsInDocker(deployment, joint),
+    pathsInDocker: async () => await docker?.pathsInUse() ?? [],
   });
   await notes.print([...project.notes, ...kept]);
-  const move = await planDocker(deployment, joint);
+  const migration = await docker?.planData();
   if (options.build === false) project.builds = [];
   checkProjectFolder(deployment);
   const replaced = await planReplacedMounts(deployment);
@@ -92,7 +59,6 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
   const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
   await confirmReverts(deployment);
   const copying = planCopyRecord(mounts.unfilled, deployment);
-  const moving = move && describeMove(move);
   const reaches = consentParagraph(consent, { hasPathRows: true });
   const showsReaches = reaches.needsConsent || options.verbose || options.dryRun;
   const paragraphs = [
@@ -103,34 +69,20 @@ export async function plan(deployment: Deployment, joint?: JointMove): Promise<P
     cover.paragraph,
     mounts.sharing,
     replaced.paragraph,
-    moving?.paragraph,
-    diskChangeParagraph([...cover.folders, ...move ? volumeFolders(move) : []], deployment),
+    migration?.paragraph,
+    diskChangeParagraph([...cover.folders, ...migration?.volumeDirectories ?? []], deployment),
   ].filter((each) => each !== undefined);
   const json = {
     ...consent.reaches.length > 0 && { reaches: consent.reaches },
     ...paths.length > 0 && { paths },
-    ...moving?.json,
+    ...migration?.json,
   };
   const recreated = [...new Set([...deployment.recreated ?? [], ...replaced.services])];
-  return { ...deployment, recreated, consent, mounts, cover, move, paragraphs, json };
+  return { ...deployment, recreated, consent, mounts, cover, migration, paragraphs, json };
 }
 
-/**
- * Plans the migration for `--from-docker`. If neither that flag nor `--no-from-docker` is given, asks before
- * the application starts without data that it has in Docker.
- */
-async function planDocker(deployment: Deployment, joint?: JointMove): Promise<MovePlan | undefined> {
-  const { options: { fromDocker }, io } = deployment;
-  if (joint) return await planMove(deployment, joint);
-  const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
-  if (engine !== undefined) {
-    await (await import("../../migration/coexistence/notice.ts")).noticeDockerData(deployment, engine);
-  }
-  return undefined;
-}
-
-/** Shows the confirmation prompt if any plan needs consent. Otherwise only prints the plans. */
-export async function confirm(plans: readonly Planned[], deployment: Deployment): Promise<void> {
+/** Prints the plans. If any plan needs consent, asks one question for all of them, and throws `CommandError` if the user declines. */
+export async function ask(plans: readonly Planned[], deployment: Deployment): Promise<void> {
   const { options, isDryRun, io } = deployment;
   const paragraphs = plans.flatMap(({ project, paragraphs }) => [
     ...plans.length > 1 ? [{ text: `${project.application.name}:\n`, needsConsent: false }] : [],

@@ -5,6 +5,7 @@ import { ignoreMissing, readIfExists } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
+import { hasDockerCommand } from "../../apps/deployment/docker_command.ts";
 
 const DAEMON_CONFIG = "/etc/docker/daemon.json";
 const DEFAULT_ROOT = "/var/lib/docker";
@@ -133,10 +134,7 @@ export class DockerEngine {
 
   /** Returns a client, or undefined if there is no `docker` in the user's PATH. Does not start a process. */
   static find(io: Pick<Io, "environment" | "cwd">): DockerEngine | undefined {
-    const env = io.environment();
-    return (env.PATH ?? "").split(":").some((dir) => isFile(`${dir}/docker`))
-      ? new DockerEngine(env, () => io.cwd())
-      : undefined;
+    return hasDockerCommand(io) ? new DockerEngine(io.environment(), () => io.cwd()) : undefined;
   }
 
   /** Returns the engine's address, such as `unix:///var/run/docker.sock`. The engine need not run. */
@@ -332,13 +330,5 @@ function parse<T>(json: string): T {
     return JSON.parse(json);
   } catch (cause) {
     throw new CommandError("the docker command did not print valid JSON", exitCode.failed, { cause });
-  }
-}
-
-function isFile(path: string): boolean {
-  try {
-    return Deno.statSync(path).isFile;
-  } catch {
-    return false; // includes PATH directories that the user may not search
   }
 }

@@ -10,7 +10,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../../apps/data/covering.ts";
 import { knownFolders } from "../../apps/mounts/known_folders.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
-import type { Attempt, Planned } from "../../apps/plan/planned.ts";
+import type { Attempt } from "../../apps/plan/planned.ts";
 import { barrierOf, blockDuringMove, prepareBlock } from "../docker/barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "../docker/containers.ts";
@@ -19,17 +19,11 @@ import { holdRoots } from "../docker/held_roots.ts";
 import { takeImage } from "./images.ts";
 import { actionOf } from "./mod.ts";
 import { unblockCommands } from "../docker/network_barrier.ts";
-import { exposedServices, type MovePlan } from "./plan.ts";
+import { exposedServices, type MovePlan, type Moving } from "./plan.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "../docker/project.ts";
 import { readFilledFilesAgain } from "../../apps/mounts/copies.ts";
-
-type Moving = Planned & { move: MovePlan };
-
-/** Whether a deployment migrates a project from Docker. */
-export function isMoving<T extends Planned>(planned: T): planned is T & Moving {
-  return planned.move !== undefined;
-}
+import type { Deployment } from "../../apps/deployment/deployment.ts";
 
 /**
  * Records in the journal, for each migration, the directories that become managed and the names that the
@@ -111,7 +105,10 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
 }
 
 /** Tells the user what to change after a successful migration from Docker. */
-export function reportMove({ move: { application, project, copies }, options, io }: Moving): Promise<void> {
+export function reportMove(
+  { application, project, copies }: MovePlan,
+  { options, io }: Deployment,
+): Promise<void> {
   const jobs = `use "docker exec"${
     copies.length > 0 ? " or read Docker's volumes, which no longer get new data" : ""
   }`;

@@ -13,12 +13,12 @@ import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, ProjectSource } from "../../apps/deployment/deployment.ts";
 import { pathsOf } from "../../apps/data/covering.ts";
-import type { Planned } from "../../apps/plan/planned.ts";
+import type { Migration, Planned } from "../../apps/plan/planned.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
 import type { DockerState } from "../docker/engine.ts";
-import { actionOf, failureOf } from "./mod.ts";
+import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
 import {
@@ -34,12 +34,10 @@ import { externalProblem } from "./reachability/externals.ts";
 import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove, requireAllData } from "./survey.ts";
-
-/** Callbacks with which `deploy` reads and plans one project. */
-interface Planner {
-  read(source: ProjectSource): Promise<Deployment>;
-  plan(deployment: Deployment, joint: JointMove): Promise<Planned>;
-}
+import { plan } from "../../apps/steps/plan.ts";
+import { pathsInDocker } from "../coexistence/other_projects.ts";
+import { reportMove } from "./docker_move.ts";
+import { type MovePlan, type Moving, volumeFolders } from "./plan.ts";
 
 /**
  * Plans the migration of the command's own project and of the projects that migrate with it. Returns the
@@ -47,8 +45,8 @@ interface Planner {
  */
 export async function planJointMove(
   own: Deployment,
-  { read, plan }: Planner,
-): Promise<Planned[]> {
+  read: (source: ProjectSource) => Promise<Deployment>,
+): Promise<Moving[]> {
   const command = { ...own, action: actionOf(own) };
   await refuseIfPresent(command);
   const found = await findDocker(own).catch(failureOf(own));
@@ -57,7 +55,7 @@ export async function planJointMove(
   const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
   const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
   const last = moving.at(-1)!;
-  const plans: Planned[] = [];
+  const plans: Moving[] = [];
   for (const [at, project] of moving.entries()) {
     const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
     const external = externalProblem(deployment.project.application, { ...found, project, networks });
@@ -75,7 +73,7 @@ export async function planJointMove(
     };
     const writtenByOthers = joint.others.flatMap(({ containers }) => writtenPaths(containers)).map(realPath);
     plans.push(
-      await plan(
+      await planProject(
         { ...deployment, writtenByOthers, options: { ...deployment.options, sharedVolumes } },
         joint,
       ),
@@ -94,12 +92,38 @@ export async function planJointMove(
   });
 }
 
+/** Runs the planning step of `up` for one of the projects. */
+async function planProject(deployment: Deployment, joint: JointMove): Promise<Moving> {
+  const planned = await plan(deployment, {
+    pathsInUse: () => pathsInDocker(deployment, joint),
+    planData: async () => migrationOf(await planMove(deployment, joint), deployment),
+  });
+  return { ...planned, move: planned.migration!.move };
+}
+
+/** Returns what the steps of `up` need to know about a migration. */
+function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move: MovePlan } {
+  // The agent would reject a service with this policy, because its image has not arrived from Docker yet.
+  const neverPulls = move.images.some(({ services }) =>
+    services.some(({ pullPolicy }) => pullPolicy === "never")
+  );
+  return {
+    ...describeMove(move),
+    move,
+    volumeDirectories: volumeFolders(move),
+    volumes: move.copies,
+    takeOver: move.takeOver,
+    pullPolicy: neverPulls ? "missing" : undefined,
+    reportSuccess: () => reportMove(move, deployment),
+  };
+}
+
 /**
  * Returns a plan's input to the downtime forecast. Predicts which volumes `planTransfers` will copy while
  * Docker is still running.
  */
-function migratingProject(plan: Planned): MigratingProject {
-  const project = { ...plan.move!, directories: plan.cover.folders };
+function migratingProject(plan: Moving): MigratingProject {
+  const project = { ...plan.move, directories: plan.cover.folders };
   if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
   if (plan.known.isOnlyNode) return { ...project, copiedEarly: "all" };
   return { ...project, copiedEarly: plan.project.application.home === undefined ? "none" : "staying" };
@@ -129,9 +153,9 @@ function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
  * Throws {@linkcode CommandError} if projects that share a directory in Docker would get separate copies of
  * it.
  */
-function checkSharedFolders(plans: readonly Planned[], action: string): void {
+function checkSharedFolders(plans: readonly Moving[], action: string): void {
   for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
-    const { project, others } = plan.move!;
+    const { project, others } = plan.move;
     for (const other of others) {
       const shared = tiesOf(project, other).flatMap(({ kind, name }) =>
         kind === "folder" ? realPath(name) : []

@@ -1,8 +1,7 @@
 /**
- * Migrates projects from Docker Compose into the cluster: `deploy --from-docker`. joint_move.ts finds the
- * projects that belong together. survey.ts plans each migration by the rules in choices.ts, docker_move.ts
- * performs it, and undo.ts rolls it back. Without the flag, ../coexistence/notice.ts keeps a first deployment
- * from starting with empty volumes. See docs/explanations/compose.md.
+ * Migrates projects from Docker Compose into the cluster: `up --from-docker`. migrate.ts has the steps. joint_move.ts finds the projects
+ * that must migrate together, and survey.ts plans each migration with the rules in choices.ts. docker_move.ts does Docker's part, and
+ * undo.ts reverses that part. See docs/explanations/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";

@@ -8,6 +8,7 @@ import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
 import type { DockerEngine } from "../docker/engine.ts";
 import { type DockerProject, foldersOf, nameOf } from "../docker/project.ts";
+import type { Planned } from "../../apps/plan/planned.ts";
 
 /** What a migration from Docker will do. */
 export interface MovePlan extends Move {
@@ -29,6 +30,9 @@ export interface MovePlan extends Move {
   /** The ID mappings, if Docker runs its containers in user namespaces. */
   idMaps?: IdMaps;
 }
+
+/** The plan of a deployment that replaces a project in Docker. */
+export type Moving = Planned & { move: MovePlan };
 
 /**
  * Returns the directories of the Docker volumes to copy, in the form that a deployment uses to seed volumes.

@@ -13,6 +13,7 @@ import { mountsOfOthers, sharedVolumePath } from "../../apps/mounts/shared_volum
 import { volumeCopies } from "./choices.ts";
 import type { DockerState } from "../docker/engine.ts";
 import type { DockerProject } from "../docker/project.ts";
+import type { Moving } from "./plan.ts";
 
 /**
  * Returns the names of the volumes that an application migrates from the Docker `project`, and that the
@@ -57,12 +58,12 @@ export function plannedSharedVolumes(plan: Planned): SharedVolume[] {
  * they would no longer share it.
  */
 export function checkSharedVolumes(
-  moves: readonly Planned[],
+  moves: readonly Moving[],
   { action, docker }: { action: string; docker: DockerState },
 ): void {
   const owners = new Map<string, string>();
   for (const { project: { application }, move } of moves) {
-    const { project } = move!;
+    const { project } = move;
     for (const { source: { Name } } of volumeCopies({ application, project, docker })) {
       const owner = owners.get(Name) ?? project.name;
       owners.set(Name, owner);

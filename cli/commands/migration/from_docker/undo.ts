@@ -8,15 +8,12 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { Undoing } from "../../apps/journal/undo.ts";
 import type { BegunTakeOver, Changes, Journal } from "../../apps/deployment/changes.ts";
 import { liftBarrier, raiseBarriers } from "../docker/barrier.ts";
 import { restoreProject } from "../docker/containers.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { selectedVolumes } from "./present.ts";
-
-/** What a rollback needs to connect to the agent and to Docker. */
-export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
  * Rolls back a migration: removes its applications, restarts Docker's containers on the old directories, and

@@ -5,7 +5,7 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { selectedVolumes } from "../from_docker/present.ts";
-import type { Undoing } from "../from_docker/undo.ts";
+import type { Undoing } from "../../apps/journal/undo.ts";
 import type { Departure } from "../../apps/deployment/changes.ts";
 import {
   beginCopies,

@@ -25,7 +25,7 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { readProject } from "../../apps/project/read_project.ts";
 import type { Departure } from "../../apps/deployment/changes.ts";
 import { CommandJournal } from "../../apps/journal/mod.ts";
-import { undoChanges } from "../../apps/journal/undo.ts";
+import { recovery, undoMigration } from "../recovery.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { changeApplication } from "./completion.ts";
 import {
@@ -80,7 +80,12 @@ export async function toDocker(
   if (!isRootOnNode({ options, io: terminal })) {
     throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
   }
-  await using journal = new CommandJournal({ project, options, io: terminal });
+  await using journal = new CommandJournal({
+    project,
+    options,
+    io: terminal,
+    loadRecovery: () => Promise.resolve(recovery),
+  });
   // The working directory of the process is gone once a managed directory has become a plain one.
   const cwd = terminal.cwd();
   const io = { ...journal.output.io, cwd: () => cwd };
@@ -263,7 +268,7 @@ async function undo(projects: readonly Writing[], run: Run): Promise<void> {
     Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
   // Starting only some of the applications again would leave the site divided between Docker and the cluster.
   if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(GOES_ON);
-  await undoChanges(journal, run);
+  await undoMigration(journal, run);
   const states = await findAll();
   const removed = stoppedServices.filter((_, at) => states[at] === undefined);
   const isRemoving = states.some((state) => state?.status === "removing") && departures.length > 0;

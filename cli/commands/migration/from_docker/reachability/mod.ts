@@ -23,12 +23,11 @@ import { realPath } from "../../../../compose/reaches.ts";
 import { formatLines } from "../../../../output/mod.ts";
 import type { Deployment } from "../../../apps/deployment/deployment.ts";
 import { rootAccess } from "../../../apps/deployment/root.ts";
-import type { Planned } from "../../../apps/plan/planned.ts";
 import type { Paragraph } from "../../../apps/deployment/question.ts";
 import { containersOf } from "../choices.ts";
 import type { DockerContainer, DockerNetwork, DockerState } from "../../docker/engine.ts";
 import { isLocalApi } from "../mod.ts";
-import type { MovePlan } from "../plan.ts";
+import type { MovePlan, Moving } from "../plan.ts";
 import { type DockerProject, labelOf, nameOf } from "../../docker/project.ts";
 import {
   type Client,
@@ -64,7 +63,7 @@ interface Migration extends Deployment {
  * migration changes.
  */
 export async function planReachability(
-  plans: readonly Planned[],
+  plans: readonly Moving[],
   migration: Migration,
 ): Promise<{ paragraph: Paragraph; json: object }> {
   const containers = migration.all.flatMap(({ containers }) => containers);
@@ -87,8 +86,8 @@ export async function planReachability(
   const workload = ipv4Text(ipv4Number(subnet.split("/")[0]) + FIRST_WORKLOAD);
   const clients = [];
   for (const { move } of plans) {
-    for (const service of activeServices(move!).filter(hasOwnNetwork)) {
-      clients.push(await clientOf(service, { move: move!, machine }));
+    for (const service of activeServices(move).filter(hasOwnNetwork)) {
+      clients.push(await clientOf(service, { move, machine }));
     }
   }
   const losses = hostLosses(clients, {
@@ -101,7 +100,7 @@ export async function planReachability(
     firewall,
     workload,
   });
-  const services = plans.flatMap(({ move }) => activeServices(move!));
+  const services = plans.flatMap(({ move }) => activeServices(move));
   const visitors = visitorChanges(services, {
     containers,
     firewall,

@@ -1,10 +1,8 @@
-/** The steps of a deployment that prepare its images and volumes. */
+/** Step 4 of `up`: build the images, create the host paths, and seed the volumes. */
 
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { Copier, planTransfers, requireRoom } from "../data/copier.ts";
 import { beginCopy, hasCopies } from "../mounts/copy_record.ts";
-import { isMoving, noteBarriers, stopDocker, takeImages } from "../../migration/from_docker/docker_move.ts";
-import { volumeFolders } from "../../migration/from_docker/plan.ts";
 import { consentToCover, stopUsers } from "../data/covering.ts";
 import { pendingPaths } from "../mounts/mod.ts";
 import type { Attempt } from "../plan/planned.ts";
@@ -12,8 +10,43 @@ import { buildsOf } from "../project/read_project.ts";
 import { Room } from "../data/room.ts";
 import { fillPaths } from "../mounts/filled.ts";
 import { sendImage } from "../mounts/sent_image.ts";
+import { rememberUserHome } from "../consent/user_home.ts";
+import { recordProjectFolder } from "../mounts/home.ts";
+import { allowPaths, createPaths, recordDeclaredPaths } from "../mounts/real_paths.ts";
+import { recordDisks } from "../mounts/replaced.ts";
+import { offerHttps } from "../plan/https_offer.ts";
+import type { Execution } from "./execution.ts";
 
 type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
+
+/** The points at which a migration from Docker adds its own work to the seeding of volumes. */
+interface CopyHooks {
+  /** Runs once the volumes are locked, before anything else is changed. */
+  afterLocking(): Promise<void>;
+  /** Runs before the first pass of the copy, while the data is still in use. */
+  beforeCopying(interrupt: Interrupt): Promise<void>;
+  /** Must stop whatever writes to the data outside the cluster. The downtime starts here. */
+  beforeFinalPass(interrupt: Interrupt): Promise<void>;
+}
+
+/** Provides everything that the rollouts need from this machine. Throws `CommandError`. */
+export async function prepareImagesAndData(
+  { attempts, copyLocks }: Pick<Execution, "attempts" | "copyLocks">,
+  hooks?: CopyHooks,
+): Promise<void> {
+  for (const each of attempts) await offerHttps(each);
+  await using allowed = new AsyncDisposableStack();
+  for (const each of attempts) allowed.defer(await allowPaths(each.mounts.allowances, each));
+  const checked = await checkAll(attempts);
+  for (const each of attempts) await createPaths(each.mounts.missing, each);
+  await fillVolumes(checked, { copyLocks, hooks });
+  // The paths stay allowed from here on, because replicas that mount them may keep running after a failed rollout.
+  allowed.move();
+  for (const each of attempts) await recordProjectFolder(each);
+  for (const each of attempts) await rememberUserHome(each);
+  for (const each of attempts) await recordDeclaredPaths(each.mounts.rows, each);
+  for (const each of attempts) await recordDisks(each.mounts.rows, each);
+}
 
 /**
  * Has the agent validate the applications, and builds the images. Returns the deployments that have data to
@@ -29,26 +62,24 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
 }
 
 /**
- * Seeds the volumes: copies the data while it is in use, stops the writers, and copies the last changes. Adds
- * to `copyLocks` the locks that must be held during the rollout. Adds to `afterDowntime` the resources to
- * release after the rollout, before Docker is started again.
+ * Copies the data while it is in use, stops the services that write to it, and copies what has changed meanwhile. Adds the locks on the
+ * volumes to `copyLocks`, because the rollout still needs them.
  */
-export async function fillVolumes(
+async function fillVolumes(
   all: readonly Checked[],
-  { copyLocks, afterDowntime }: { copyLocks: DisposableStack; afterDowntime: AsyncDisposableStack },
+  { copyLocks, hooks }: { copyLocks: DisposableStack; hooks?: CopyHooks },
 ): Promise<void> {
   if (all.length === 0) return;
   using interrupt = untilInterrupted(all[0].io);
-  const moves = all.filter(isMoving);
   using held = new DisposableStack();
   const copiers = all.map((each) => held.use(new Copier({ ...each, interrupt })));
   for (const each of all) copyLocks.use(await beginCopy(each.request.application!, { ...each, interrupt }));
-  await noteBarriers(moves);
+  await hooks?.afterLocking();
   for (const each of all) await consentToCover(each);
-  for (const each of moves) await takeImages(each, interrupt);
+  await hooks?.beforeCopying(interrupt);
   for (const [at, copier] of copiers.entries()) await copier.begin(all[at].transfers);
   for (const copier of copiers) await copier.catchUp();
-  await stopDocker(moves, { interrupt, afterDowntime });
+  await hooks?.beforeFinalPass(interrupt);
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
   for (const each of all) await fillPaths(each.mounts.unfilled, { ...each, interrupt });
@@ -59,15 +90,15 @@ export async function fillVolumes(
  * list if it has no data to prepare.
  */
 async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
-  const { project, request, mounts, cover, move, services, isDryRun, notes } = deployment;
+  const { project, request, mounts, cover, migration, services, isDryRun, notes } = deployment;
   const builds = buildsOf(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const folders = [...cover.folders, ...move ? volumeFolders(move) : []];
-  const changesData = mounts.images.length + builds.length > 0 || move !== undefined ||
+  const folders = [...cover.folders, ...migration?.volumeDirectories ?? []];
+  const changesData = mounts.images.length + builds.length > 0 || migration !== undefined ||
     mounts.missing.length + mounts.allowances.length > 0 || hasCopies(project.application);
   if (folders.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("../images/prepare.ts");

@@ -1,0 +1,23 @@
+/**
+ * The only file in apps/ that loads ../migration/. A command needs that code in three cases: the user passes `--from-docker`, Docker is
+ * installed and may run the same project, or the journal of an interrupted migration must be resolved.
+ */
+
+import type { Io } from "../../io.ts";
+import { hasDockerCommand } from "./deployment/docker_command.ts";
+import type { MigrationRecovery } from "./journal/guard.ts";
+
+/** Loads the migration from and to Docker. */
+export function loadMigration() {
+  return import("../migration/mod.ts");
+}
+
+/** Like {@linkcode loadMigration}, but returns undefined if the user's PATH has no `docker`. */
+export async function loadMigrationIfDockerIsInstalled(io: Io) {
+  return hasDockerCommand(io) ? await loadMigration() : undefined;
+}
+
+/** Loads the code that rolls back or completes an interrupted migration. */
+export async function loadRecovery(): Promise<MigrationRecovery> {
+  return (await loadMigration()).recovery;
+}

@@ -1,0 +1,48 @@
+/**
+ * What a plain `up` does on a machine that has Docker. The application must not start empty while Docker has its data (notice.ts), write
+ * to the same files as a container of Docker (writers.ts), or convert a directory that Docker's other projects use (other_projects.ts).
+ */
+
+import type { Deployment } from "../../apps/deployment/deployment.ts";
+import type { DockerPlanner } from "../../apps/steps/plan.ts";
+import { hasBarrier, liftUnneededBarrier } from "../docker/barrier.ts";
+import { DockerEngine } from "../docker/engine.ts";
+import { confirmFormerVersions } from "../docker/versions.ts";
+import { noticeDockerData } from "./notice.ts";
+import { pathsInDocker } from "./other_projects.ts";
+import { barDocker, planBarrier } from "./writers.ts";
+
+/** This machine's Docker, as a deployment without `--from-docker` sees it. */
+interface LocalDocker extends DockerPlanner<undefined> {
+  /**
+   * Keeps Docker from starting the project, if its services write to host paths. Disposing of the result removes the block if the
+   * application was never created, unless Docker would then open outdated data.
+   */
+  blockProject(): Promise<AsyncDisposable | undefined>;
+}
+
+/**
+ * Throws `CommandError` if a container of Docker writes to the project's host paths. Must be called before planning, which replaces bind
+ * mounts with volumes.
+ */
+export async function inspectDocker(deployment: Deployment): Promise<LocalDocker> {
+  const { project: { application: { name } }, known, options, isAtHome, io } = deployment;
+  const written = isAtHome ? await planBarrier(deployment) : [];
+  return {
+    pathsInUse: () => pathsInDocker(deployment),
+    async planData() {
+      // With --no-from-docker, the user has chosen to start without Docker's data.
+      const engine = options.fromDocker === undefined ? DockerEngine.find(io) : undefined;
+      if (engine !== undefined) await noticeDockerData(deployment, engine);
+      return undefined;
+    },
+    async blockProject() {
+      if (written.length === 0) return undefined;
+      // A rejected deployment removes the block that it has added, but not the block of an earlier deployment.
+      const hasRun = known.isDeployed || await hasBarrier(name, io);
+      if (!hasRun) await confirmFormerVersions(deployment);
+      await barDocker(written, deployment);
+      return { [Symbol.asyncDispose]: () => liftUnneededBarrier(name, { ...deployment, hasRun }) };
+    },
+  };
+}

@@ -1,0 +1,17 @@
+/**
+ * Migrates Compose projects from Docker into the cluster and back, and keeps Docker and the cluster from running the same project.
+ * The migration calls the steps of `up` in ../apps/steps/. In the other direction, only ../apps/docker.ts loads this file.
+ *
+ * - from_docker/: `up --from-docker`. Start with migrate.ts.
+ * - to_docker/: `down --to-docker`.
+ * - coexistence/: what a plain `up` and `run` check on a machine that has Docker.
+ * - recovery.ts: rolls back or completes a migration that has failed or was interrupted.
+ * - docker/: calls Docker, and blocks projects in it.
+ *
+ * See docs/explanations/compose.md.
+ */
+
+export { inspectDocker } from "./coexistence/mod.ts";
+export { refuseDockerWriters } from "./coexistence/writers.ts";
+export { migrateFromDocker } from "./from_docker/migrate.ts";
+export { recovery } from "./recovery.ts";

@@ -1,0 +1,36 @@
+/** Rolls back or completes a migration in either direction, from the changes in its journal. */
+
+import type { Api } from "../../client/mod.ts";
+import { findApplication } from "../../client/names.ts";
+import type { Changes } from "../apps/deployment/changes.ts";
+import type { MigrationRecovery } from "../apps/journal/guard.ts";
+import { type Undo, undoChanges } from "../apps/journal/undo.ts";
+import { restoreBarrier } from "./docker/barrier.ts";
+import { DockerEngine } from "./docker/engine.ts";
+import { returnToDocker } from "./from_docker/undo.ts";
+import { completeDepartures, removeRemaining } from "./to_docker/completion.ts";
+
+/** Reverses the changes in Docker, and then restarts the services that were stopped in the cluster. */
+export const undoMigration: Undo = async (journal, undoing) => {
+  if (!await returnToDocker(journal, undoing)) return "serving";
+  for (const lifted of journal.changes.liftedBarriers) {
+    await restoreBarrier(lifted, DockerEngine.find(undoing.io)!);
+  }
+  return await undoChanges(journal, undoing);
+};
+
+/** Resolves the journal of a migration whose command was killed. */
+export const recovery: MigrationRecovery = {
+  async undo(journal, undoing) {
+    if (await mayStillSucceed(journal.changes, undoing.api)) return "rolling out";
+    await removeRemaining(journal.changes.departures, undoing);
+    return await undoMigration(journal, undoing);
+  },
+  complete: ({ changes, save }, undoing) => completeDepartures(changes.departures, { ...undoing, save }),
+};
+
+/** Reports whether the last rollout of a migration is in progress, and clients can already reach it. It is undone only if it fails. */
+async function mayStillSucceed({ takeOvers, covers }: Changes, api: Api): Promise<boolean> {
+  if (takeOvers.length < covers.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
+  return (await findApplication(api, takeOvers.at(-1)!.application))?.status === "rolling out";
+}
