@@ -1,6 +1,7 @@
 /**
- * The only file in apps/ that loads ../migration/. A command needs that code in three cases: the user passes `--from-docker`, Docker is
- * installed and may run the same project, or the journal of an interrupted migration must be resolved.
+ * The only file in apps/ that loads ../migration/. A command needs that code in three cases: the user passes
+ * `--from-docker`, Docker is installed and may run the same project, or the journal of an interrupted
+ * migration must be resolved.
  */
 
 import type { Io } from "../../io.ts";

@@ -1,11 +1,13 @@
 /**
- * The commands for applications. This file declares their flags, and the other files in this directory implement them. Start with up.ts,
- * which shows the steps of `up` and `deploy`. The subdirectories are layers, and each imports only from the layers below it:
+ * The commands for applications. This file declares their flags, and the other files in this directory
+ * implement them. Start with up.ts, which shows the steps of `up` and `deploy`. The subdirectories are
+ * layers, and each imports only from the layers below it:
  *
  * - checkout/: the command `checkout`, which makes this node the home node of a project.
  * - steps/: the steps of `up`.
  * - journal/: rolls back a deployment that has stopped services, even if its command is killed.
- * - data/: seeds volumes, converts directories to managed directories, and waits for the first backup and the copies.
+ * - data/: seeds volumes, converts directories to managed directories, and waits for the first backup and the
+ *   copies.
  * - images/: builds images.
  * - plan/: the plan to which the user agrees, and the offers of backups and HTTPS.
  * - mounts/: decides whether a host path becomes a bind mount, a managed directory or a copy.

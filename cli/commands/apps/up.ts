@@ -12,8 +12,8 @@ import { ask, plan } from "./steps/plan.ts";
 import { prepareImagesAndData } from "./steps/prepare.ts";
 
 /**
- * Deploys the `given` services of a Compose project, or all services if none is given. Returns the exit code. A caller that has read
- * the Compose files already passes the result as `loaded`.
+ * Deploys the `given` services of a Compose project, or all services if none is given. Returns the exit code.
+ * A caller that has read the Compose files already passes the result as `loaded`.
  */
 export async function up(
   given: readonly string[],
@@ -49,7 +49,10 @@ export async function up(
   }
 }
 
-/** Runs `hypercore up` or `hypercore deploy`. Two flags replace the steps of {@linkcode up}: `--print-request` and `--from-docker`. */
+/**
+ * Runs `hypercore up` or `hypercore deploy`. Two flags replace the steps of {@linkcode up}: `--print-request`
+ * and `--from-docker`.
+ */
 export async function runUp(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
   if (options.printRequest) {
     const { project, services, recreated = [] } = await loadProject(given, options, io);

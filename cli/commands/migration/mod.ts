@@ -1,6 +1,7 @@
 /**
- * Migrates Compose projects from Docker into the cluster and back, and keeps Docker and the cluster from running the same project.
- * The migration calls the steps of `up` in ../apps/steps/. In the other direction, only ../apps/docker.ts loads this file.
+ * Migrates Compose projects from Docker into the cluster and back, and keeps Docker and the cluster from
+ * running the same project. The migration calls the steps of `up` in ../apps/steps/. In the other direction,
+ * only ../apps/docker.ts loads this file.
  *
  * - from_docker/: `up --from-docker`. Start with migrate.ts.
  * - to_docker/: `down --to-docker`.

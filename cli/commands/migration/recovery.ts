@@ -29,7 +29,10 @@ export const recovery: MigrationRecovery = {
   complete: ({ changes, save }, undoing) => completeDepartures(changes.departures, { ...undoing, save }),
 };
 
-/** Reports whether the last rollout of a migration is in progress, and clients can already reach it. It is undone only if it fails. */
+/**
+ * Reports whether the last rollout of a migration is in progress, and clients can already reach it. It is
+ * undone only if it fails.
+ */
 async function mayStillSucceed({ takeOvers, covers }: Changes, api: Api): Promise<boolean> {
   if (takeOvers.length < covers.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
   return (await findApplication(api, takeOvers.at(-1)!.application))?.status === "rolling out";

@@ -19,7 +19,10 @@ const [RETRY_MS, MAX_ATTEMPTS] = [5_000, 720];
 /** Resolves the changes that only a migration from or to Docker makes. */
 export interface MigrationRecovery {
   undo: Undo;
-  /** Completes each migration back to Docker that has already removed its application. Returns whether there was one. */
+  /**
+   * Completes each migration back to Docker that has already removed its application. Returns whether there
+   * was one.
+   */
   complete(journal: Pick<Journal, "changes" | "save">, undoing: Undoing): Promise<boolean>;
 }
 

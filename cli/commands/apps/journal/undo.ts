@@ -9,8 +9,9 @@ import type { Deployment } from "../deployment/deployment.ts";
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Reverses the changes in a journal. Can be repeated, and throws `CommandError` if the agent or Docker does not respond. Returns
- * `rolling out` if a rollout must finish first. Returns `serving` if clients may have reached a migrated application, which then stays.
+ * Reverses the changes in a journal. Can be repeated, and throws `CommandError` if the agent or Docker does
+ * not respond. Returns `rolling out` if a rollout must finish first. Returns `serving` if clients may have
+ * reached a migrated application, which then stays.
  */
 export type Undo = (
   journal: Pick<Journal, "changes" | "save">,

@@ -1,4 +1,7 @@
-/** Steps 5 and 6 of `up`: call `AppService.Deploy`, and follow the rollout. The agent performs the rollout, so it outlives the command. */
+/**
+ * Steps 5 and 6 of `up`: call `AppService.Deploy`, and follow the rollout. The agent performs the rollout, so
+ * it outlives the command.
+ */
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { exitCode } from "../../../exit.ts";
@@ -7,7 +10,10 @@ import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";
 
-/** Returns the call of `AppService.Deploy` for an attempt. The request is sent when {@linkcode follow} starts to read the response. */
+/**
+ * Returns the call of `AppService.Deploy` for an attempt. The request is sent when {@linkcode follow} starts
+ * to read the response.
+ */
 export function deploy({ project, request, json, options, isDryRun, action, notes, api }: Attempt): Rollout {
   return {
     api,
@@ -22,14 +28,20 @@ export function deploy({ project, request, json, options, isDryRun, action, note
   };
 }
 
-/** Prints the progress of a rollout, and then waits until the new managed directories are mounted. Returns the exit code. */
+/**
+ * Prints the progress of a rollout, and then waits until the new managed directories are mounted. Returns the
+ * exit code.
+ */
 export async function follow(rollout: Rollout, attempt: Attempt): Promise<number> {
   const code = await followRollout(rollout, attempt.io);
   if (code === exitCode.ok && !attempt.isDryRun) await awaitCovers(attempt);
   return code;
 }
 
-/** Replaces steps 4 to 6 for `--dry-run`: the agent checks the request, and reports what it would change. Returns the exit code. */
+/**
+ * Replaces steps 4 to 6 for `--dry-run`: the agent checks the request, and reports what it would change.
+ * Returns the exit code.
+ */
 export async function dryRun(planned: Planned): Promise<number> {
   const attempt = attemptOf(planned);
   await checkAll([attempt]);

@@ -14,19 +14,25 @@ import { cancelCopy } from "../mounts/copy_record.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 
 /**
- * The part of a deployment that changes something, and that is rolled back if it fails. `up` executes one plan, and a migration executes
- * one plan per project. A change that must be undone even if the command is killed belongs in the journal.
+ * The part of a deployment that changes something, and that is rolled back if it fails. `up` executes one
+ * plan, and a migration executes one plan per project. A change that must be undone even if the command is
+ * killed belongs in the journal.
  */
 export class Execution<P extends Planned = Planned> implements AsyncDisposable {
   readonly attempts: readonly (P & Attempt)[];
-  /** Locks on the volumes that are being seeded. They are held until the rollout or its rollback has finished. */
+  /**
+   * Locks on the volumes that are being seeded. They are held until the rollout or its rollback has finished.
+   */
   readonly copyLocks = new DisposableStack();
   readonly #plans: readonly P[];
   readonly #journal: CommandJournal;
   readonly #undo: Undo;
   readonly #progress = new AsyncDisposableStack();
 
-  /** `undo` reverses the changes in the journal. By default, it restarts the services that the deployment has stopped. */
+  /**
+   * `undo` reverses the changes in the journal. By default, it restarts the services that the deployment has
+   * stopped.
+   */
   constructor(
     plans: readonly P[],
     { journal, undo = undoChanges }: { journal: CommandJournal; undo?: Undo },
@@ -55,7 +61,10 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     return code;
   }
 
-  /** Ends the journal after a successful rollout, and waits until the data has its first backup and all its copies. */
+  /**
+   * Ends the journal after a successful rollout, and waits until the data has its first backup and all its
+   * copies.
+   */
   async commit(): Promise<void> {
     await this.#keepChanges();
     for (const each of this.#plans) await awaitCopies(each);
@@ -72,7 +81,10 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     for (const { notes } of this.#plans) await notes.summarize();
   }
 
-  /** Prints which directories have become managed directories. A deployment that has failed may have converted some too. */
+  /**
+   * Prints which directories have become managed directories. A deployment that has failed may have converted
+   * some too.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#progress.disposeAsync();
     await reportCovers(this.#plans).catch(warn(this.#plans[0].io));
@@ -87,7 +99,10 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     }
   }
 
-  /** Restarts what was stopped, and then deletes the copied data. The journal's cleanup process retries what cannot be done yet. */
+  /**
+   * Restarts what was stopped, and then deletes the copied data. The journal's cleanup process retries what
+   * cannot be done yet.
+   */
   async #rollBack(): Promise<void> {
     const journal = this.#journal;
     const [first] = this.attempts;

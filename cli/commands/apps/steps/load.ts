@@ -20,7 +20,10 @@ import { projectForUp } from "../project/up_flags.ts";
 /** A Compose project, with the names of the services to deploy and to recreate. */
 export type LoadedProject = Pick<Deployment, "project" | "services" | "recreated">;
 
-/** Reads the Compose files, and selects the `given` services with their dependencies. Throws `UsageError` for an invalid project. */
+/**
+ * Reads the Compose files, and selects the `given` services with their dependencies. Throws `UsageError` for
+ * an invalid project.
+ */
 export async function loadProject(
   given: readonly string[],
   options: ReadOptions,
@@ -39,8 +42,9 @@ export async function loadProject(
 }
 
 /**
- * Adds to a project what the cluster knows about its application, and chooses between bind mounts and copies. First waits for earlier
- * commands that deploy the same application. Connects to the agent unless `api` is given.
+ * Adds to a project what the cluster knows about its application, and chooses between bind mounts and copies.
+ * First waits for earlier commands that deploy the same application. Connects to the agent unless `api` is
+ * given.
  */
 export async function deploymentOf(
   loaded: LoadedProject,

@@ -1,4 +1,7 @@
-/** Steps 2 and 3 of `up`: decide what the deployment will do, and ask for consent. Planning changes nothing on any machine. */
+/**
+ * Steps 2 and 3 of `up`: decide what the deployment will do, and ask for consent. Planning changes nothing on
+ * any machine.
+ */
 
 import type { Note } from "../../../output/notes.ts";
 import { grantConsent } from "../consent/mod.ts";
@@ -15,11 +18,17 @@ import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/
 import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
 import type { Migration, Planned } from "../plan/planned.ts";
 
-/** What planning needs to know from Docker. It is implemented in ../../migration/, once for a plain `up` and once for `--from-docker`. */
+/**
+ * What planning needs to know from Docker. It is implemented in ../../migration/, once for a plain `up` and
+ * once for `--from-docker`.
+ */
 export interface DockerPlanner<M extends Migration | undefined> {
   /** Returns the host paths that Docker's other projects and containers use. */
   pathsInUse(): Promise<ForeignPath[]>;
-  /** Decides about the data that Docker has of this project: plans its migration, or asks before the application starts without it. */
+  /**
+   * Decides about the data that Docker has of this project: plans its migration, or asks before the
+   * application starts without it.
+   */
   planData(): Promise<M>;
 }
 
@@ -81,7 +90,10 @@ export async function plan<M extends Migration | undefined>(
   return { ...deployment, recreated, consent, mounts, cover, migration, paragraphs, json };
 }
 
-/** Prints the plans. If any plan needs consent, asks one question for all of them, and throws `CommandError` if the user declines. */
+/**
+ * Prints the plans. If any plan needs consent, asks one question for all of them, and throws `CommandError`
+ * if the user declines.
+ */
 export async function ask(plans: readonly Planned[], deployment: Deployment): Promise<void> {
   const { options, isDryRun, io } = deployment;
   const paragraphs = plans.flatMap(({ project, paragraphs }) => [

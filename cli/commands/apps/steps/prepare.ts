@@ -40,7 +40,8 @@ export async function prepareImagesAndData(
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
   await fillVolumes(checked, { copyLocks, hooks });
-  // The paths stay allowed from here on, because replicas that mount them may keep running after a failed rollout.
+  // The paths stay allowed from here on, because replicas that mount them may keep running after a failed
+  // rollout.
   allowed.move();
   for (const each of attempts) await recordProjectFolder(each);
   for (const each of attempts) await rememberUserHome(each);
@@ -62,8 +63,8 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
 }
 
 /**
- * Copies the data while it is in use, stops the services that write to it, and copies what has changed meanwhile. Adds the locks on the
- * volumes to `copyLocks`, because the rollout still needs them.
+ * Copies the data while it is in use, stops the services that write to it, and copies what has changed
+ * meanwhile. Adds the locks on the volumes to `copyLocks`, because the rollout still needs them.
  */
 async function fillVolumes(
   all: readonly Checked[],

@@ -1,6 +1,7 @@
 /**
- * What a plain `up` does on a machine that has Docker. The application must not start empty while Docker has its data (notice.ts), write
- * to the same files as a container of Docker (writers.ts), or convert a directory that Docker's other projects use (other_projects.ts).
+ * What a plain `up` does on a machine that has Docker. The application must not start empty while Docker has
+ * its data (notice.ts), write to the same files as a container of Docker (writers.ts), or convert a directory
+ * that Docker's other projects use (other_projects.ts).
  */
 
 import type { Deployment } from "../../apps/deployment/deployment.ts";
@@ -15,15 +16,15 @@ import { barDocker, planBarrier } from "./writers.ts";
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */
 interface LocalDocker extends DockerPlanner<undefined> {
   /**
-   * Keeps Docker from starting the project, if its services write to host paths. Disposing of the result removes the block if the
-   * application was never created, unless Docker would then open outdated data.
+   * Keeps Docker from starting the project, if its services write to host paths. Disposing of the result
+   * removes the block if the application was never created, unless Docker would then open outdated data.
    */
   blockProject(): Promise<AsyncDisposable | undefined>;
 }
 
 /**
- * Throws `CommandError` if a container of Docker writes to the project's host paths. Must be called before planning, which replaces bind
- * mounts with volumes.
+ * Throws `CommandError` if a container of Docker writes to the project's host paths. Must be called before
+ * planning, which replaces bind mounts with volumes.
  */
 export async function inspectDocker(deployment: Deployment): Promise<LocalDocker> {
   const { project: { application: { name } }, known, options, isAtHome, io } = deployment;
@@ -38,7 +39,8 @@ export async function inspectDocker(deployment: Deployment): Promise<LocalDocker
     },
     async blockProject() {
       if (written.length === 0) return undefined;
-      // A rejected deployment removes the block that it has added, but not the block of an earlier deployment.
+      // A rejected deployment removes the block that it has added, but not the block of an earlier
+      // deployment.
       const hasRun = known.isDeployed || await hasBarrier(name, io);
       if (!hasRun) await confirmFormerVersions(deployment);
       await barDocker(written, deployment);

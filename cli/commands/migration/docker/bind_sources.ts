@@ -4,7 +4,10 @@ import type { ProjectKey } from "../../apps/consent/state.ts";
 import { DockerEngine } from "./engine.ts";
 import { projectsNamed, projectsOf } from "./project.ts";
 
-/** Returns the host paths that a project mounts in Docker. They show what `~` meant there, which depends on whether `sudo` was used. */
+/**
+ * Returns the host paths that a project mounts in Docker. They show what `~` meant there, which depends on
+ * whether `sudo` was used.
+ */
 export async function bindSourcesInDocker({ application, folder }: ProjectKey, io: Io): Promise<string[]> {
   // If Docker does not respond, the migration reports the reason later.
   const docker = await DockerEngine.find(io)?.state().catch(() => undefined);

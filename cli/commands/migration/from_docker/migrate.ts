@@ -22,8 +22,9 @@ import type { Moving } from "./plan.ts";
 import { isMigrated } from "./present.ts";
 
 /**
- * Migrates the project in the working directory from Docker, together with the projects that the user adds. Returns the exit code, or
- * "already migrated" if an earlier command has completed the migration. The caller then deploys the project as usual.
+ * Migrates the project in the working directory from Docker, together with the projects that the user adds.
+ * Returns the exit code, or "already migrated" if an earlier command has completed the migration. The caller
+ * then deploys the project as usual.
  */
 export async function migrateFromDocker(
   given: readonly string[],
@@ -63,7 +64,10 @@ export async function migrateFromDocker(
   }
 }
 
-/** Copies the images and data, stops Docker's projects, and deploys their replacements. If that fails, Docker runs the projects again. */
+/**
+ * Copies the images and data, stops Docker's projects, and deploys their replacements. If that fails, Docker
+ * runs the projects again.
+ */
 async function execute(plans: readonly Moving[], journal: CommandJournal): Promise<number> {
   await using execution = new Execution(plans, { journal, undo: undoMigration });
   const code = await execution.runOrRollBack(async (attempts) => {
@@ -95,7 +99,9 @@ async function dryRunAll(plans: readonly Moving[]): Promise<number> {
   return code;
 }
 
-/** Deploys one application after the other, and stops at the first rollout that fails. Returns the exit code. */
+/**
+ * Deploys one application after the other, and stops at the first rollout that fails. Returns the exit code.
+ */
 async function deployInOrder(attempts: readonly (Moving & Attempt)[]): Promise<number> {
   for (const attempt of attempts) {
     const { project, isDryRun, options, io } = attempt;

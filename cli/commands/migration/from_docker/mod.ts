@@ -1,7 +1,8 @@
 /**
- * Migrates projects from Docker Compose into the cluster: `up --from-docker`. migrate.ts has the steps. joint_move.ts finds the projects
- * that must migrate together, and survey.ts plans each migration with the rules in choices.ts. docker_move.ts does Docker's part, and
- * undo.ts reverses that part. See docs/explanations/compose.md.
+ * Migrates projects from Docker Compose into the cluster: `up --from-docker`. migrate.ts has the steps.
+ * joint_move.ts finds the projects that must migrate together, and survey.ts plans each migration with the
+ * rules in choices.ts. docker_move.ts does Docker's part, and undo.ts reverses that part. See
+ * docs/explanations/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -23,8 +24,8 @@ import { type JointMove, survey } from "./survey.ts";
 import { isOnNode } from "../../apps/deployment/root.ts";
 
 /**
- * Throws {@linkcode UsageError} if the flags make a migration from Docker impossible. Call this before bind
- * mounts are replaced with volumes.
+ * Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are
+ * replaced by volumes.
  */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
   const { project: { application }, services, api } = deployment;
