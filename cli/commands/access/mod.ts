@@ -1,7 +1,7 @@
 /**
- * The commands that control who gets in: `token` for the API, `certificates` for the domains of workloads,
- * and `audit`, which prints who did what.
- * docs/reference/api.md describes tokens and the audit log, docs/guides/domains.md the certificates.
+ * The commands for access control: `token` for the API, `certificates` for the domains of workloads, and
+ * `audit`, which prints who did what. docs/reference/api.md describes tokens and the audit log, and
+ * docs/guides/domains.md the certificates.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";

@@ -32,10 +32,11 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   } catch (error) {
     log.warn("cannot disable core dumps, which would contain the agent's keys", { error: reasonOf(error) });
   }
-  // containerd and its shims would inherit these secrets, and can dump core.
+  // Remove secrets from the environment, because containerd and its shims would inherit them and can dump
+  // core.
   for (const flag of ["encrypt", "join", "token"]) Deno.env.delete(envName(flag));
   const notifySocket = io.env("NOTIFY_SOCKET");
-  // Child processes such as containerd must not inherit the variable, because they would notify systemd too.
+  // Child processes such as containerd must not inherit NOTIFY_SOCKET, because they would notify systemd too.
   Deno.env.delete("NOTIFY_SOCKET");
   const proxy = checkedProxy(io.environment());
   if (proxy !== undefined) {
@@ -53,7 +54,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       stopping.abort();
     })
   );
-  // Registered before the agent starts, because an unhandled SIGHUP ends the process.
+  // Register the SIGHUP handler before the agent starts, because an unhandled SIGHUP kills the process.
   const reloads = new Set<() => void>();
   stops.push(io.onSignal("SIGHUP", () => {
     for (const reload of reloads) reload();
@@ -80,7 +81,8 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       async onReady() {
         await notifying; // `install` reads the status as soon as the service has started
         await notifyReady(notifySocket);
-        // A reboot ends a deployment together with its guard.
+        // Restart the cleanup processes of unfinished deployments. A reboot kills both a deploying command
+        // and its cleanup process.
         for (const path of openJournals(`${config.dataDir}/${JOURNALS}`)) {
           await startGuard(path, io).catch((error) =>
             log.warn("cannot undo an interrupted deployment", { path, error: reasonOf(error) })
@@ -113,7 +115,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   }
 }
 
-/** Runs `hypercore agent --stop-workloads`. */
+/** Runs `hypercore agent --stop-workloads`. Stops the workloads that a stopped agent has left running. */
 export async function stopWorkloads(options: AgentOptions, io: Io): Promise<number> {
   const config = agentConfig(undefined, options, Deno.hostname(), io.readTextFile);
   const log = stderrLog(config);
@@ -127,7 +129,10 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
   }
 }
 
-/** Runs `hypercore agent --guard-folders`, which systemd does at a boot and at a shutdown. */
+/**
+ * Runs `hypercore agent --guard-folders`, which systemd calls at boot and at shutdown. At boot, blocks access
+ * to the managed directories until their volumes are mounted.
+ */
 export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
   const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/covers/whole_node.ts");
   if (await isSystemStopping()) {
@@ -145,7 +150,10 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
-/** Runs `hypercore agent --release-folders`. Throws {@linkcode CommandError}. */
+/**
+ * Runs `hypercore agent --release-folders`, which releases all managed directories on this node. Throws
+ * {@linkcode CommandError}.
+ */
 export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
   const { releaseCovers } = await import("../../../agent/storage/covers/whole_node.ts");
   try {
@@ -233,7 +241,7 @@ const CAP_SYS_PTRACE = 19n;
  * inherited by containerd and all workloads, and the limit does not apply if `core_pattern` is a pipe, as with systemd-coredump.
  */
 function disableCoreDumps(): void {
-  // tar opens /proc/PID/fd of the agent, which needs this capability if the process is not dumpable.
+  // If the agent is not dumpable, tar needs CAP_SYS_PTRACE to open the agent's /proc/PID/fd.
   if (!hasCapability(CAP_SYS_PTRACE)) {
     throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
   }
@@ -262,7 +270,7 @@ async function notifyStatus(notifySocket: string | undefined, text = ""): Promis
   if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${text.replaceAll("\n", " ")}`);
 }
 
-/** Asks systemd to wait `seconds` from now for the service's stop, instead of `TimeoutStopSec`. */
+/** Asks systemd to allow `seconds` from now for the service to stop, overriding `TimeoutStopSec`. */
 function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
   return notify(notifySocket, `EXTEND_TIMEOUT_USEC=${seconds * 1_000_000}`);
 }
@@ -270,7 +278,7 @@ function extendTimeout(notifySocket: string, seconds: number): Promise<void> {
 /** Reports whether systemd is shutting the machine down or rebooting it. False on a machine without systemctl. */
 async function isSystemStopping(): Promise<boolean> {
   try {
-    // The exit code is not 0 in any other state than "running".
+    // Ignore the exit code, which is nonzero in every state but "running".
     const { stdout } = await new Deno.Command("systemctl", { args: ["is-system-running"] }).output();
     return new TextDecoder().decode(stdout).trim() === "stopping";
   } catch (error) {

@@ -11,8 +11,6 @@ import { UsageError } from "../../exit.ts";
 import { entryConfig } from "./entry_options.ts";
 import { type AgentOptions, DEFAULT_CNI_PATH } from "./options.ts";
 
-/** Directories of CNI plugins: Debian's, then the upstream default. */
-
 /**
  * Converts the flags of `hypercore agent` to the agent's configuration. Throws {@linkcode UsageError} for invalid
  * combinations.
@@ -99,7 +97,10 @@ export function agentConfig(
   };
 }
 
-/** Throws {@linkcode UsageError} if another flag does not fit an address that the machine has only at times. */
+/**
+ * Throws {@linkcode UsageError} if another flag conflicts with a floating address, which the machine has only
+ * some of the time.
+ */
 function checkFloatingAddresses(options: AgentOptions): void {
   const { floatingAddress = [], proxyBindAddr = ["::"], advertiseAddr, clusterBindAddr } = options;
   for (const address of floatingAddress) {
@@ -153,7 +154,7 @@ function clusterConfig(
       throw new UsageError(`--tag: "${name}" is reserved for the agent`);
     }
   }
-  // With `bindv6only`, no socket serves both IP versions.
+  // With `bindv6only`, a socket on `::` does not accept IPv4, so default to `0.0.0.0`.
   const { host = ipv6Sockets(readTextFile) === "dual-stack" ? "::" : "0.0.0.0", port } =
     options.clusterBindAddr;
   return {
@@ -172,7 +173,10 @@ function clusterConfig(
   };
 }
 
-/** Returns what a socket on `::` receives. A kernel that was started with `ipv6.disable=1` has no such sockets. */
+/**
+ * Returns which IP versions a socket bound to `::` receives. The result is `none` if the kernel was booted
+ * with `ipv6.disable=1`.
+ */
 function ipv6Sockets(readTextFile: (path: string) => string): "dual-stack" | "ipv6-only" | "none" {
   try {
     return readTextFile("/proc/sys/net/ipv6/bindv6only").trim() === "0" ? "dual-stack" : "ipv6-only";
@@ -181,7 +185,7 @@ function ipv6Sockets(readTextFile: (path: string) => string): "dual-stack" | "ip
   }
 }
 
-/** Returns the given flags that are also settings of the cluster. */
+/** Returns the values of the given agent flags that are also cluster settings. */
 function settingFlags(options: AgentOptions, readTextFile: (path: string) => string): SettingValues {
   const { acmeEab } = options;
   const binding = (text: string) => text.startsWith("@") ? readTextFile(text.slice(1)).trim() : text;

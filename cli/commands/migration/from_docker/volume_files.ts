@@ -6,8 +6,9 @@ import { diskUsage } from "../../apps/mounts/disks.ts";
 import type { DockerVolume } from "../docker/engine.ts";
 
 /**
- * Returns the maps of an engine with `userns-remap`, whose root folder ends with the first ids; undefined if the ranges are unknown.
- * `subuid` and `subgid` are the texts of the files in /etc.
+ * Returns the ID mappings of a Docker engine with `userns-remap`, or undefined if the ranges are unknown.
+ * Such an engine's `rootDir` ends with the first mapped uid and gid. `subuid` and `subgid` are the contents
+ * of /etc/subuid and /etc/subgid.
  */
 export function idMapsOf(
   rootDir: string,
@@ -28,7 +29,10 @@ function mapOf(text: string, first: string | undefined): IdMaps["uid"] {
   });
 }
 
-/** Returns the size of a volume on Docker's disk, bytes. Throws {@linkcode CommandError} if this user cannot read it. */
+/**
+ * Returns the disk usage of a Docker volume, in bytes. Throws {@linkcode CommandError} if this user cannot
+ * read the volume.
+ */
 export async function sizeOf({ Name, Mountpoint }: DockerVolume): Promise<number> {
   try {
     await Array.fromAsync(Deno.readDir(Mountpoint));

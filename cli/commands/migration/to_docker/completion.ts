@@ -1,4 +1,7 @@
-/** Completes a way back whose command has died after it removed the application, so that only Docker can still run the project. */
+/**
+ * Completes a migration back to Docker whose command died after removing the application. At that point, only
+ * Docker can still run the project.
+ */
 
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -18,7 +21,10 @@ import {
 } from "./copies.ts";
 import { requireStopped, restorePolicies, startProject } from "./docker_project.ts";
 
-/** Removes the applications that the cluster still has of several that leave together. Their departure is never undone. */
+/**
+ * When several applications migrate back together, removes the ones that are still in the cluster. Such a
+ * migration is always completed, never undone.
+ */
 export async function removeRemaining(departures: readonly Departure[], { api }: Undoing): Promise<void> {
   for (const { application } of departures.length > 1 ? departures : []) {
     if (await findApplication(api, application) !== undefined) {
@@ -28,8 +34,9 @@ export async function removeRemaining(departures: readonly Departure[], { api }:
 }
 
 /**
- * Installs the copies that are left, and starts the projects in Docker. Returns false, and changes nothing, if the cluster has one of the
- * applications. Can be repeated; `save` stores the progress. Throws an Error with a reason.
+ * Puts the remaining data copies in place, and starts the projects in Docker. Returns false without changing
+ * anything if one of the applications is still in the cluster. Idempotent; `save` stores the progress. Throws
+ * an Error on failure.
  */
 export async function completeDepartures(
   departures: readonly Departure[],
@@ -45,7 +52,8 @@ export async function completeDepartures(
     using held = new DisposableStack();
     const leaving = { ...await leavingOf(departure, undoing), held };
     await requireStopped(departure.destinations, leaving);
-    // The agent may have covered the folders again, and programs of this machine may have written to them.
+    // Copy the data again: the agent may have remounted the managed directories, and local programs may have
+    // written to them.
     const copies = await openCopies(departure.destinations, leaving);
     await requireRoom(copies, leaving);
     await beginCopies(copies, leaving);
@@ -86,7 +94,8 @@ async function leavingOf(
   { application, folder, cwd, env, selection, services }: Departure,
   { options, api, io }: Undoing,
 ) {
-  // JSON drops the options that are undefined, which must not fall back to those of another project.
+  // Reset missing options explicitly. JSON drops undefined values, and they must not fall back to another
+  // project's options.
   const own = selection &&
     { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
   return {

@@ -1,4 +1,7 @@
-/** The steps of the way back that its guard can repeat. They read no Compose file, and throw an Error with a reason. */
+/**
+ * The inputs of the copy steps in a migration back to Docker. The cleanup process can repeat these steps,
+ * because they read no Compose file.
+ */
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
@@ -13,7 +16,10 @@ import type { Leaving } from "./leaving.ts";
 
 type Copying = Pick<Leaving, "known" | "root" | "api" | "io"> & { application: string; signal: AbortSignal };
 
-/** Returns the copies that are still to be installed, and adds them to `held`. Docker may have written to the others since. */
+/**
+ * Opens the copies that are not yet in place, and adds them to `held`. Skips copies that were already put in
+ * place, because Docker may have written to them since.
+ */
 export async function openCopies(
   destinations: readonly Destination[],
   copying: Copying & { held: DisposableStack },
@@ -43,17 +49,19 @@ export async function openCopies(
       );
     }
   }
-  // The copy for a mount point has taken its cover off, to reach the disk below.
+  // Remount the managed directories. A copy whose destination is a mount point had to unmount the volume to
+  // reach the disk beneath.
   await api.client(CoverService).settle({ application });
   return copies;
 }
 
-/** Throws `exhausted` unless the disks have room for all these copies. */
+/** Throws an `exhausted` error unless the disks have enough free space for all these copies. */
 export async function requireRoom(
   copies: readonly PlainCopy[],
   { api, signal }: Pick<Copying, "api" | "signal">,
 ): Promise<void> {
-  // The node deletes unused images for a planned volume. Its refusal does not count, because a copy may take its reserve.
+  // Frees space by announcing a volume, for which the node deletes unused images. Ignores a rejection,
+  // because these copies may use the node's reserved space.
   const reclaim = async (bytes: number) => {
     const volumes = [{ sizeBytes: BigInt(Math.ceil(bytes)), copies: 1 }];
     await api.client(VolumeService).checkRoom({ volumes }, { signal, timeoutMs: 0 }).catch((error) => {
@@ -63,18 +71,21 @@ export async function requireRoom(
   await PlainCopy.requireRoom(copies, { reclaim, signal });
 }
 
-/** Copies the volumes of this node, which may be in use. */
+/** Runs the first copy passes for the volumes on this node, which may still be in use. */
 export async function beginCopies(copies: readonly PlainCopy[], { io, signal }: Copying): Promise<void> {
   for (const copy of copies.filter(isLocal)) await announce(copy, io).then(() => copy.begin(signal));
   for (const copy of copies.filter(isLocal)) await copy.catchUp(signal);
 }
 
-/** Copies their last changes, once the application has stopped. */
+/** Copies the last changes of the volumes on this node. Call this once the application has stopped. */
 export async function finishCopies(copies: readonly PlainCopy[], { signal }: Copying): Promise<void> {
   await allDone(copies.filter(isLocal).map((copy) => copy.finish(signal)));
 }
 
-/** Copies the volumes of other nodes. A plain volume is exported only if no workload has it. */
+/**
+ * Copies the volumes that are on other nodes. An unmirrored volume can be exported only while no workload
+ * uses it.
+ */
 export async function receiveCopies(copies: readonly PlainCopy[], copying: Copying): Promise<void> {
   for (const copy of copies.filter((each) => !isLocal(each))) {
     await announce(copy, copying.io);
@@ -82,7 +93,7 @@ export async function receiveCopies(copies: readonly PlainCopy[], copying: Copyi
   }
 }
 
-/** Tells the cluster that its volumes are outdated, puts the copies at their paths, and closes them. */
+/** Marks the cluster's volumes as outdated, moves the copies to their destination paths, and closes them. */
 export async function installCopies(
   copies: readonly PlainCopy[],
   { application, root, api, io, held }: Copying & { held: DisposableStack },
@@ -96,11 +107,14 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOriginalsBack(); // only the consents that no deployment has used are left
+  await root.putOriginalsBack(); // by now this only withdraws consents that no deployment has used
   await api.client(CoverService).settle({ application });
 }
 
-/** Removes the volumes of folders that are plain again, which a shell that is still in one would go on reading. Reports what fails. */
+/**
+ * Removes the volumes of formerly managed directories. Otherwise a shell that is still inside one would keep
+ * reading the outdated volume. Prints failures as warnings.
+ */
 export async function removeReleased(names: readonly string[], { api, io, signal }: Copying): Promise<void> {
   for (const name of names) {
     const remove = () => api.client(VolumeService).remove({ name }, { timeoutMs: 0 });
@@ -114,7 +128,7 @@ export async function removeReleased(names: readonly string[], { api, io, signal
   }
 }
 
-/** Reports whether an earlier run has given up the volume of a copy. */
+/** Whether an earlier run has already marked the source volume of a copy as outdated. */
 export function isOutdated({ destination }: PlainCopy, { known }: Pick<Leaving, "known">): boolean {
   return Object.hasOwn(known.folders?.outdated ?? {}, destination.volume);
 }
@@ -141,7 +155,8 @@ async function* archiveOf(
     const { parts, first } = await whenUnused(begin, { io, signal });
     for (let part = first; !part.done; part = await parts.next()) yield part.value.data;
   } catch (cause) {
-    // For any other class of error, tar's complaint about the incomplete archive would be reported instead.
+    // Throw a `RuntimeError`, because any other error class would be masked by tar's complaint about the
+    // truncated archive.
     const reason = `${ConnectError.from(cause).rawMessage}; run this command again`;
     throw new RuntimeError("failed", reason, { cause });
   }

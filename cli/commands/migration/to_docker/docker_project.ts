@@ -1,4 +1,7 @@
-/** Prepares Docker's containers and volumes for the data. The functions throw an Error with a reason. */
+/**
+ * Prepares Docker's containers and volumes to receive the data in a migration back to Docker. The functions
+ * throw an Error on failure.
+ */
 
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isFolderVolume } from "../../../../agent/spec/home/mount_sources.ts";
@@ -28,17 +31,19 @@ import type { Leaving } from "./leaving.ts";
 /** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */
 const KEEP_IMAGES = "--pull=missing";
 
-/** What leads to the project in Docker. */
+/** The fields needed to find and run a project in Docker. */
 type Located = Pick<Leaving, "options" | "io"> & {
   project: { application: { name: string }; folder: string };
-  /** Keys of the services that are to run; by default those of the active profiles. */
+  /** Compose keys of the services to run. Defaults to the services of the active profiles. */
   services?: readonly string[];
 };
 
 /**
- * Returns the directories of Docker's volumes, for all volumes that none of the `folders` receives; none if the machine has no Docker.
- * Compose creates the containers that are missing, because only a container can have an anonymous volume. It replaces those of other
- * images, which a reboot would start.
+ * Returns the Docker volume directory for each cluster volume that does not go to one of the `folders`.
+ * Returns none if the machine has no Docker.
+ *
+ * Has Compose create the missing containers, because an anonymous volume can exist only with a container.
+ * Compose also replaces containers with other images, which a reboot would otherwise start.
  */
 export async function volumeDestinations(
   leaving: Leaving & { journal: Journal; folders: readonly Destination[] },
@@ -54,7 +59,8 @@ export async function volumeDestinations(
   await io.err("creating Docker's containers and volumes\n");
   const external = [
     ...names.filter((name) => services.some(({ externalVolumes }) => externalVolumes.includes(name))),
-    // The owner of a shared volume may come later in this run, because it needs a network of this project.
+    // Also create shared volumes whose owner migrates later in this run, as it does if it needs one of this
+    // project's networks.
     ...mountsOfOthers(leaving).filter(({ shared }) => leaving.together.includes(shared.application))
       .map(({ mount }) => mount.source),
   ];
@@ -105,8 +111,9 @@ export async function volumeDestinations(
 }
 
 /**
- * Returns the volume of Docker for a volume that none of the created containers mounts, and creates it if it is missing. It has the name
- * and the labels with which Compose finds it once a service needs it. Returns undefined if an earlier run has given the data to a directory.
+ * Returns the Docker volume for a cluster volume that no created container mounts, creating it if needed. It
+ * gets the name and labels by which Compose will find it when a service needs it. Returns undefined if an
+ * earlier run already wrote the data to a directory.
  */
 async function unmountedVolume(
   volume: string,
@@ -127,7 +134,8 @@ async function unmountedVolume(
     await engine.change(["volume", "create", ...flags, "--", name]);
     return (await engine.inspect("volume", [name]))[0];
   }
-  // A token can choose the name of a volume, and must not replace another project's data that way.
+  // Reuse only a volume that belongs to this project. An API token can choose volume names, and must not be
+  // able to overwrite another project's data that way.
   if (declared !== undefined || labelOf(present, "project") === projectName) return present;
   throw new Error(
     `Docker's volume ${name} does not belong to the project ${projectName}, so it cannot take the data of ${volume}. ` +
@@ -142,7 +150,10 @@ async function directoryOf({ Name, Mountpoint, Driver, Options }: DockerVolume):
   return await Deno.realPath(Mountpoint);
 }
 
-/** Throws if Docker runs a container of the project, or one that can write to these destinations. */
+/**
+ * Throws if Docker is running a container of the project, or any container that can write to these
+ * destinations.
+ */
 export async function requireStopped(destinations: readonly Destination[], leaving: Located): Promise<void> {
   const docker = await stateOf(leaving);
   const own = projectOf(docker, leaving)?.containers ?? [];
@@ -160,7 +171,10 @@ export async function requireStopped(destinations: readonly Destination[], leavi
   }
 }
 
-/** Lets Docker's containers start again, with the restart policies of the Compose files, which the move has changed. */
+/**
+ * Lifts the Docker block, and restores the restart policies from the Compose files, which the migration from
+ * Docker had changed.
+ */
 export async function restorePolicies(leaving: Located, signal: AbortSignal): Promise<void> {
   const docker = await stateOf(leaving);
   const project = projectOf(docker, leaving);
@@ -182,7 +196,10 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
   }
 }
 
-/** Runs `docker compose up -d` for all services `except` some, by their names in the cluster. Returns false if the machine has no Docker. */
+/**
+ * Runs `docker compose up -d`, skipping the services whose cluster names are in `except`. Returns false if
+ * the machine has no Docker.
+ */
 export async function startProject(
   { options, services, io }: Located,
   { except, recreates, signal }: { except: readonly string[]; recreates?: boolean; signal: AbortSignal },
@@ -199,7 +216,7 @@ export async function startProject(
   return true;
 }
 
-/** Returns the policy that Compose gives the containers of a service, as `docker update` takes it. */
+/** Returns the restart policy that Compose gives a service's containers, in the syntax of `docker update`. */
 function policyOf(
   { restart = "no", deploy }: {
     restart?: string;
@@ -224,7 +241,10 @@ function projectOf(docker: DockerState, leaving: Located): DockerProject | undef
   return named.find(({ name }) => name === projectName) ?? named.at(0);
 }
 
-/** Adds a remedy to an error of Compose if Docker lacks external networks of the project, as after their owner was removed. */
+/**
+ * Adds a remedy to a Compose error if Docker lacks external networks of the project, for example because the
+ * project that owned them was removed.
+ */
 async function withMissingNetworks(
   error: Error,
   { leaving, engine }: { leaving: Leaving; engine: DockerEngine },

@@ -1,4 +1,7 @@
-/** Decides which paths of this machine get their data back. Only root's consent and the Compose files name them, never a record of the cluster. */
+/**
+ * Decides which local paths receive data in a migration back to Docker. The paths come only from root's
+ * stored consent and the Compose files, never from a cluster record.
+ */
 
 import { existsSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
@@ -13,7 +16,10 @@ import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 
 type Project = Pick<Leaving, "project" | "known" | "root">;
 
-/** Returns the covered folders. Throws an Error with a reason if one is not mounted on this node. */
+/**
+ * Returns the application's managed directories as copy destinations. Throws if one is not mounted on this
+ * node.
+ */
 export async function coveredFolders({ project, known, root }: Project): Promise<Destination[]> {
   const covers = (await root.covers()).filter(({ isTaken }) => isTaken);
   const { volumes = [], outdated = {} } = known.folders ?? {};
@@ -29,7 +35,10 @@ export async function coveredFolders({ project, known, root }: Project): Promise
     .map(({ path, movedTo = path, volume }) => ({ path: movedTo, volume }));
 }
 
-/** Returns the paths from which a deploy from elsewhere has filled volumes. Throws an Error with a reason if one cannot be replaced whole. */
+/**
+ * Returns, as copy destinations, the project paths from which a deployment seeded volumes. Throws if a path
+ * cannot be replaced as a whole.
+ */
 export async function filledPaths({ project, known, root }: Project): Promise<Destination[]> {
   const found: Destination[] = [];
   for (
@@ -37,7 +46,8 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
       a.path.length - b.path.length
     )
   ) {
-    // A token can write to the volume of a path that the Compose files only let the application read.
+    // Never overwrite an existing path that the Compose files mount read-only. An API token could have
+    // written to its volume.
     if (local.isReadOnly && existsSync(local.path)) continue;
     const path = await root.realPath(local.path);
     if (path === undefined) {
@@ -59,7 +69,7 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
   return found;
 }
 
-/** Returns the paths in the Compose files for which the services have filled volumes, each with that mount. */
+/** Returns the project's local mounts that were deployed as seeded volumes, each with its volume mount. */
 export function filledMounts({ project, known: { folders } }: Omit<Project, "root">) {
   return project.localMounts.flatMap((local) => {
     const mount = folders?.mounts.find((each) =>
@@ -72,7 +82,10 @@ export function filledMounts({ project, known: { folders } }: Omit<Project, "roo
   });
 }
 
-/** Returns the paths whose content Docker or Git would run as root. Of a link, both ends count. */
+/**
+ * Returns the paths whose content Docker or Git would execute as root. For a symbolic link, includes both the
+ * link and its target.
+ */
 function instructionPaths({ folder, sourcePaths }: Leaving["project"]): string[] {
   return [
     ...sourcePaths.map(({ path }) => path).filter((path) => !statOf(path)?.isDirectory),

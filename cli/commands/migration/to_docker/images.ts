@@ -1,4 +1,7 @@
-/** Gives Docker the very images that ran in the cluster, so that no older version opens the data. The functions throw an Error with a reason. */
+/**
+ * Gives Docker exactly the images that ran in the cluster, so that an older version never opens the data. The
+ * functions throw an Error on failure.
+ */
 
 import { ConnectError } from "@connectrpc/connect";
 import { parseImageName } from "../../../../agent/trust/policy/pattern.ts";
@@ -15,21 +18,28 @@ import { variantOf } from "../docker/versions.ts";
 import { insist } from "../../apps/deployment/question.ts";
 import type { Leaving } from "./leaving.ts";
 
-/** A name in Docker that must lead to another image: one that Docker has, or else a variant in the cluster. */
+/**
+ * An image name in Docker that must be pointed at a different image: either one that Docker has (`id`), or
+ * one to load from the cluster (`manifestDigest`).
+ */
 export type ReturnedImage = { name: string } & ({ id: string } | { manifestDigest: string });
 
-/** Why Docker would not run the version of a service that the cluster ran, and the way out. */
+/** Why Docker would run a different version of a service than the cluster did, and the remedy. */
 interface Obstacle {
   reason: string;
   advice: string;
 }
 
-/** Returns what {@linkcode returnImages} must do. Asks, also with `--yes`, if a service may get another version. */
+/**
+ * Returns the images that {@linkcode returnImages} must tag or load. Asks for confirmation, even with
+ * `--yes`, if a service may get a different version.
+ */
 export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
   const { project: { application }, known, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return [];
   const found = await localEngine(io);
-  // An earlier run has returned them, and Docker may have been updated since.
+  // Skip the images if an earlier run already completed the migration, because the user may have updated them
+  // in Docker since.
   const hasLeft = !known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0;
   if (hasLeft && !await hasBarrier(application.name, io)) return [];
   const { images } = await api.client(AppService).listServiceImages({ application: application.name });
@@ -91,7 +101,7 @@ async function confirm(
   });
 }
 
-/** Makes Docker's names lead to these images. */
+/** Tags or loads images in Docker, so that each name refers to the version that ran in the cluster. */
 export async function returnImages(
   images: readonly ReturnedImage[],
   { api, io, signal }: Leaving & { signal: AbortSignal },
@@ -107,12 +117,15 @@ export async function returnImages(
   }
 }
 
-/** Returns undefined if `name` leads to the right image in Docker already. */
+/**
+ * Plans how Docker gets one service's image. Returns undefined if `name` already refers to the right image in
+ * Docker.
+ */
 async function planImage(
   image: ServiceImage,
   { name, engine, docker, project, api }: Leaving & Omit<FoundDocker, "project"> & { name: string },
 ): Promise<ReturnedImage | Obstacle | undefined> {
-  if (name.includes("@")) return undefined; // Compose pulls exactly that version
+  if (name.includes("@")) return undefined; // pinned by digest, so Compose pulls exactly that version
   const present = (await engine.inspect("image", [name])).at(0);
   if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;
   const variant = await variantOf(image, api);
@@ -137,7 +150,7 @@ async function planImage(
   return kept === undefined ? { name, manifestDigest: variant.manifestDigest } : { name, id: kept.Id };
 }
 
-/** Returns the names under which Compose looks for images, by the names that the services have in the cluster. */
+/** Returns the image name that Compose uses for each service, by the service's name in the cluster. */
 async function namesInDocker(leaving: Leaving): Promise<Map<string, string>> {
   const { name, services } = await composeConfig(leaving);
   return new Map(

@@ -9,24 +9,29 @@ import type { ComposeConfig } from "../docker/network_barrier.ts";
 export interface SelectedProject
   extends Pick<Deployment, "project" | "known" | "options" | "action" | "api" | "io"> {
   root: RootAccess;
-  /** Name and id of this node. */
+  /** Name of this node. `nodeId` is its id. */
   node: string;
   nodeId: string;
-  /** Absent if the application is down. */
+  /** The application's state in the cluster. Absent if the application is not deployed. */
   state?: AppState;
-  /** The volumes of its inventory that have data. */
+  /** The volumes in the application's inventory, except for deleted ones. */
   inventory: readonly InventoryVolume[];
-  /** Absent if the machine has no Docker Compose that can read the project. */
+  /**
+   * How Docker Compose will run the project. Absent if the machine has no Docker Compose that can read it.
+   */
   compose?: ProjectInDocker;
 }
 
 /** How Docker Compose runs a project. Services are given by their keys in the Compose files. */
 export interface ProjectInDocker {
-  /** With the services of all profiles. */
+  /** The output of `docker compose config`, including the services of all profiles. */
   config: ComposeConfig;
-  /** The services that are to run. */
+  /** Compose keys of the services to start in Docker. */
   started: string[];
-  /** Whether commands of Compose must name the `started` services, because no choice of profiles selects exactly these. */
+  /**
+   * Whether Compose commands must list the `started` services explicitly, because no set of profiles selects
+   * exactly these.
+   */
   namesServices: boolean;
   /** Whether Compose would choose another project name without `--project-name`. */
   needsName: boolean;
@@ -34,8 +39,8 @@ export interface ProjectInDocker {
 
 /** One project in a run of `down --to-docker`. */
 export interface Leaving extends SelectedProject {
-  /** The volumes whose data it takes. */
+  /** The cluster volumes whose data is migrated back with this project. */
   volumes: readonly Volume[];
-  /** Names of all applications that leave in this run, including its own. */
+  /** Names of all applications that this run migrates back to Docker, including this one. */
   together: readonly string[];
 }

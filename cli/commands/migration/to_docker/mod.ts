@@ -1,9 +1,12 @@
 /**
- * `down --to-docker`: makes plain folders of covered folders and filled volumes (folders.ts), and writes all other volumes of the inventory
- * to Docker's (docker_project.ts). Real paths stay as they are. selection.ts reads the projects, and plan.ts checks them before anything
- * stops. No path changes until all copies are complete, and the cluster has noted that its volumes
- * are outdated. From then on, a repetition only installs the copies that are left. If the command dies or fails, its guard starts the
- * applications again, or, once they are being removed, completes the way back (completion.ts). See docs/guides/moving-in.md.
+ * `down --to-docker`: migrates applications back to Docker. Managed directories and seeded volumes become
+ * plain directories (folders.ts), and all other volumes become Docker volumes (docker_project.ts). Bind
+ * mounts stay as they are. selection.ts reads the projects, and plan.ts checks them before anything stops.
+ *
+ * No path changes until all copies are complete and the cluster has marked its volumes as outdated. From then
+ * on, repeating the command only puts the remaining copies in place. If the command dies or fails, the
+ * cleanup process restarts the applications or, once their removal has begun, completes the migration
+ * (completion.ts). See docs/guides/moving-in.md.
  */
 
 import { ConnectError } from "@connectrpc/connect";
@@ -48,7 +51,7 @@ import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selec
 const GOES_ON =
   "it is too late to undo this: the migration back to Docker continues in the background, and starts the project in Docker\n";
 
-/** What all projects of a run share. */
+/** The state that all projects in one run of `down --to-docker` share. */
 interface Run extends Pick<Deployment, "options" | "api" | "io"> {
   journal: CommandJournal;
   graceMs?: number;
@@ -59,7 +62,7 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
 interface Writing extends Plan, Run {
   application: string;
   copies: PlainCopy[];
-  /** Closes the copies. */
+  /** Disposing this stack closes the copies. */
   held: DisposableStack;
 }
 
@@ -86,7 +89,8 @@ export async function toDocker(
     io: terminal,
     loadRecovery: () => Promise.resolve(recovery),
   });
-  // The working directory of the process is gone once a managed directory has become a plain one.
+  // Remember the working directory now, because it disappears when a managed directory becomes a plain
+  // directory.
   const cwd = terminal.cwd();
   const io = { ...journal.output.io, cwd: () => cwd };
   const api = connectApi(options, io);
@@ -109,7 +113,7 @@ export async function toDocker(
   return exitCode.ok;
 }
 
-/** Returns the command's own project, followed by those of `--with`. */
+/** Returns the command's own project, followed by the projects named with `--with`. */
 async function selectProjects(
   own: Deployment["project"],
   { journal, ...command }: Pick<Deployment, "options" | "action" | "api" | "io"> & Pick<Run, "journal">,
@@ -146,7 +150,7 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   try {
     for (const writing of projects) await prepare(writing);
     await requireRoom(projects.flatMap(({ copies }) => copies), run);
-    // A volume of another node that is in use can be copied only after its users are removed.
+    // A volume that is in use on another node can be copied only after the workloads that use it are removed.
     const usedBefore = usedVolumes(plans.map(({ inventory }) => inventory));
     for (const writing of projects) {
       await beginCopies(writing.copies, writing);
@@ -166,7 +170,8 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
       departures[at].isInstalled = true;
       await journal.save();
     }
-    // A project may mount the data of another one, so Docker can start none of them before all have their data.
+    // Unblock the projects only after all of them have their data, because one project may mount another's
+    // data.
     for (const [at, writing] of projects.entries()) {
       await restorePolicies({ ...writing, services: departures[at].services }, signal);
       await removeReleased(departures[at].released, writing);
@@ -191,7 +196,7 @@ function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): bool
   return volumes.has(destination.volume);
 }
 
-/** Gives Docker the images, containers and volumes of a project, and opens its copies. */
+/** Creates a project's images, containers and volumes in Docker, and opens the copies of its data. */
 async function prepare(writing: Writing): Promise<void> {
   const folders = [...writing.covered, ...writing.filled];
   await returnImages(writing.images, writing);
@@ -201,8 +206,8 @@ async function prepare(writing: Writing): Promise<void> {
 }
 
 /**
- * Stops the applications, copies their last changes on this node, notes their departures in the journal, and removes them. Returns the
- * names of the volumes that they used last.
+ * Stops the applications, copies the last changes of their volumes on this node, records the migrations in
+ * the journal, and removes the applications. Returns the names of the volumes that were in use at the end.
  */
 async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<Set<string>> {
   const departures: Departure[] = [];
@@ -249,7 +254,8 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
   }));
   await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
   for (const writing of projects) await requireOwnVolumes(writing);
-  // A deployment or a job may have begun to use a volume that was copied as an unused one.
+  // Check again which volumes are in use: a deployment or job may have started using a volume that was copied
+  // while unused.
   const inventories = await Promise.all(
     deployed.map(({ application }) => api.client(AppService).getInventory({ application }, { signal })),
   );
@@ -260,13 +266,16 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
   return usedVolumes(inventories.map(({ volumes }) => volumes));
 }
 
-/** Starts the applications again. Once one may have been removed, leaves an interrupted command or an unfinished removal to its guard. */
+/**
+ * Rolls back a failed migration back to Docker by restarting the applications. If a removal has begun and is
+ * unfinished, or the command was interrupted after it, leaves the rest to the cleanup process.
+ */
 async function undo(projects: readonly Writing[], run: Run): Promise<void> {
   const { journal, api, io, signal } = run;
   const { departures, stoppedServices } = journal.changes;
   const findAll = () =>
     Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
-  // Starting only some of the applications again would leave the site divided between Docker and the cluster.
+  // Restarting only some of the applications would split the site between Docker and the cluster.
   if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(GOES_ON);
   await undoMigration(journal, run);
   const states = await findAll();
@@ -277,7 +286,7 @@ async function undo(projects: readonly Writing[], run: Run): Promise<void> {
   for (const { application, copies, held, known } of projects) {
     for (const copy of copies) if (!isOutdated(copy, { known })) await copy.discard();
     held.dispose();
-    await api.client(CoverService).settle({ application }).catch(() => {}); // the agent also covers again by itself
+    await api.client(CoverService).settle({ application }).catch(() => {}); // on failure, the agent remounts the managed directories by itself
   }
   await io.err(
     formatLines(

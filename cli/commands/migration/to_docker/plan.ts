@@ -1,4 +1,7 @@
-/** Plans `down --to-docker` for one or several projects, and asks if need be. Changes nothing, and throws an Error with a reason. */
+/**
+ * Plans `down --to-docker` for one or more projects, and asks for confirmation if needed. Changes nothing,
+ * and throws an Error if the migration is impossible.
+ */
 
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import type { Destination } from "../../../../agent/node/root_access.ts";
@@ -26,7 +29,7 @@ import type { Leaving, SelectedProject } from "./leaving.ts";
 import { requirePorts } from "./ports.ts";
 import { strayEntries } from "./stray_entries.ts";
 
-/** A project, with what it takes besides the volumes that become Docker's. */
+/** A project to migrate back to Docker, with the directories and images that it gets back. */
 export interface Plan extends Leaving {
   covered: Destination[];
   filled: Destination[];
@@ -55,7 +58,10 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
   return plans;
 }
 
-/** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the services that leave. */
+/**
+ * Throws if a volume is unreadable, has moved to another node, or is used by anything other than the
+ * migrating applications.
+ */
 export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   const { together, volumes, root, api } = leaving;
   await requireNoSharers(await root.covers(), { ...leaving, except: together });
@@ -77,8 +83,9 @@ export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
 }
 
 /**
- * Orders projects so that each follows those that create its external networks, and if possible those whose volumes it mounts. A project
- * cannot start without its networks, but all volumes exist by then.
+ * Sorts projects into start order. A project comes after the projects that create its external networks and,
+ * if possible, after the projects whose volumes it mounts. Only networks are a hard requirement, because all
+ * volumes exist before any project starts.
  */
 function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
   const mounts = (user: SelectedProject, owner: SelectedProject) =>
@@ -101,7 +108,7 @@ export function joins(user: SelectedProject, owner: SelectedProject): boolean {
   return networksOf(user, { isExternal: true }).some((name) => created.includes(name));
 }
 
-/** Returns the names of the networks that the services join which are to run in Docker. */
+/** Returns the names of the external, or else the own, networks of the services that will run in Docker. */
 function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: boolean }): string[] {
   const keys = compose?.started.flatMap((key) => Object.keys(compose.config.services[key].networks ?? {})) ??
     [];
@@ -109,7 +116,10 @@ function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: 
     .filter(({ external = false }) => external === isExternal).map(({ name }) => name);
 }
 
-/** Throws if an external network is only a placeholder of an application that stays. Compose would create the containers, but not start them. */
+/**
+ * Throws if an external network is only a placeholder, because its application stays in the cluster. Compose
+ * would create the containers, but fail to start them.
+ */
 async function requireNetworks(plans: readonly Plan[]): Promise<void> {
   const [{ together, io }] = plans;
   const engine = DockerEngine.find(io);
@@ -124,7 +134,10 @@ async function requireNetworks(plans: readonly Plan[]): Promise<void> {
   }
 }
 
-/** `taken` are the names of the volumes that earlier projects of the same run take. */
+/**
+ * Plans the migration of one project back to Docker. `taken` names the volumes that earlier projects in the
+ * same run already migrate.
+ */
 async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly string[]): Promise<Plan> {
   const { project, project: { application }, known, inventory, nodeId, root, api, io } = selected;
   const home = known.folders?.home ?? known.home;
@@ -137,7 +150,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   }
   const covered = await coveredFolders(selected);
   const filled = await filledPaths(selected);
-  // Docker runs one replica of a global service, which gets the data of this node's.
+  // Docker runs a single replica of a global service. It gets the data of this node's replica.
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
   );
@@ -146,9 +159,10 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
     ...(await root.covers()).map(({ volume }) => volume),
     ...filledMounts({ project, known }).map(({ mount }) => mount.source),
   ];
-  // The inventory of an application that version 0.4.0 has removed can lack a volume with a name of its own.
+  // Look up the mounted volumes too. If version 0.4.0 removed the application, its inventory can lack a
+  // volume with a custom name.
   const mounted = await selectedVolumes({ names: [...names, ...ofPaths], slots }, api);
-  // Without Docker, only directories leave the cluster.
+  // Without Docker on this machine, only directories are copied out of the cluster.
   const owned = DockerEngine.find(io) === undefined ? [] : inventory.filter(({ isOwned }) => isOwned);
   const wanted = new Set([...mounted, ...owned].map(({ name }) => name))
     .difference(new Set([...taken, ...returnedByOthers(selected)]));
@@ -172,7 +186,10 @@ function isMigratedBack({ state, volumes, inventory }: Leaving): boolean {
   return state === undefined && volumes.length > 0 && volumes.every(({ name }) => isOutdated(name));
 }
 
-/** Returns the names of the volumes that other applications have returned to Docker, or return in this run. Throws if one still has to. */
+/**
+ * Returns the names of the shared volumes that other applications have migrated back to Docker, or migrate in
+ * this run. Throws if the owner of such a volume stays in the cluster.
+ */
 function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
   const { project, known, inventory, together } = leaving;
   const mounts = mountsOfOthers(leaving);
@@ -190,7 +207,10 @@ function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
   return [...mounts.map(({ mount }) => mount.source), ...outdated.map(({ name }) => name)];
 }
 
-/** `mounted` are the names of the volumes that the Compose files mount. */
+/**
+ * Throws if the project cannot be migrated back as a whole, for example during a rollout. `mounted` names the
+ * volumes that the Compose files mount.
+ */
 async function requireWholeProject(
   { project: { application }, known, state, volumes, io }: Leaving,
   mounted: readonly string[],
@@ -214,7 +234,7 @@ async function requireWholeProject(
   }
 }
 
-/** Throws if the node of a volume is unreachable, or if a name stands for two volumes. */
+/** Throws if a volume's node is unreachable, or if two nodes have different volumes with the same name. */
 function requireReadable({ project: { application, folder }, known, inventory, volumes }: Leaving): void {
   const taken = inventory.filter(({ name }) => volumes.some((each) => each.name === name));
   for (const [name, [{ node, mirrorNodes }, namesake]] of Map.groupBy(taken, ({ name }) => name)) {
@@ -235,7 +255,10 @@ function requireReadable({ project: { application, folder }, known, inventory, v
   }
 }
 
-/** Asks, also with `--yes`, if running applications stay in the cluster and share a network with those that leave. */
+/**
+ * Asks for confirmation, even with `--yes`, if a running application that stays in the cluster shares a
+ * network with a migrating one.
+ */
 async function confirmCuts(leaving: Leaving): Promise<void> {
   const { together, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return;
@@ -263,7 +286,10 @@ async function confirmCuts(leaving: Leaving): Promise<void> {
   });
 }
 
-/** Asks before it replaces files that the user may have edited, and before visitors lose their way. */
+/**
+ * Asks for confirmation before replacing files that the user may have edited, or if the ingress would send
+ * clients to nodes that no longer serve the project.
+ */
 async function confirm(plans: readonly Plan[]): Promise<void> {
   const [first] = plans;
   const { members } = await first.api.client(ClusterAdminService).members({});
@@ -276,11 +302,15 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
   if (!await grantConsent(consents, { ...first, paragraphs })) await first.io.err(textOf(paragraphs));
 }
 
-/** Returns the consent that the files need, because Docker builds and creates what they describe. It holds for this command only. */
+/**
+ * Returns the consent that the Compose files need, because Docker will build and create what they describe.
+ * This consent is not stored.
+ */
 async function consentForDocker(plan: Plan): Promise<Consent> {
   const { project } = plan;
   const mountedPaths = project.localMounts.map(({ path }) => resolvePath(path));
-  // A deployment stores only the wider access of a path that services mount both ways.
+  // Drop a read-only access if the same path is also mounted writable, because a deployment stores only the
+  // wider one.
   const reaches = project.reaches.filter(({ kind, name }) =>
     kind !== "folder" || !name.endsWith(":ro") ||
     !project.reaches.some((other) => other.name === name.replace(/:ro$/, ":rw"))

@@ -1,4 +1,7 @@
-/** Finds out whether Docker can publish the ports of projects. The functions throw an Error with a reason. */
+/**
+ * Checks whether Docker can publish the ports of the migrating projects. The functions throw an Error if it
+ * cannot.
+ */
 
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import {
@@ -21,22 +24,25 @@ import { formatLines } from "../../../output/mod.ts";
 import type { ComposeConfig } from "../docker/network_barrier.ts";
 import type { Leaving } from "./leaving.ts";
 
-/** Time in which the proxy closes the ports of a removed application, and the interval between two checks; milliseconds. */
+/**
+ * How long to wait for the proxy to close the ports of a removed application, and how often to check, in
+ * milliseconds.
+ */
 const [CLOSE_MS, POLL_MS] = [10_000, 200];
-/** Time for listing the sockets of this machine, milliseconds. */
+/** Timeout for listing this machine's sockets, in milliseconds. */
 const LIST_MS = 30_000;
 const MAX_SOCKET_LIST_BYTES = 16 << 20;
 
-/** A host port that one container needs. Of a range, Docker takes any port that is free. */
+/** A host port that one container needs. From a range, Docker takes any free port. */
 export interface WantedPort extends HostPorts {
-  /** `PROJECT/SERVICE`. */
+  /** The service that needs the port, as `PROJECT/SERVICE`. */
   service: string;
 }
 
-/** Ports that Docker cannot get, with the sentences that say why and what to do. */
+/** Host ports that are unavailable to Docker. `problem` gives the reason and the remedy. */
 export interface TakenPort extends HostPorts {
   problem: string;
-  /** Whether the HTTP proxy serves it, which opens ports 80 and 443 together. */
+  /** Whether the HTTP proxy serves the port. The proxy always opens ports 80 and 443 together. */
   isHttp?: boolean;
 }
 
@@ -83,13 +89,16 @@ export function wantedPorts(
   });
 }
 
-/** Returns why Docker cannot publish one of the ports; undefined if it can publish all. `addresses` are those of this machine. */
+/**
+ * Returns why Docker cannot publish one of the ports, or undefined if it can publish all. `addresses` are
+ * this machine's IP addresses.
+ */
 export function portProblem(
   wanted: readonly WantedPort[],
   { taken, addresses }: { taken: readonly TakenPort[]; addresses?: readonly string[] },
 ): string | undefined {
   const held = [...taken];
-  // A fixed port has no alternative, so it must not go to a range.
+  // Assign single ports before ranges, because a single port has no alternative.
   for (const { service, ...range } of wanted.toSorted((a, b) => a.count - b.count)) {
     const { hostAddress: address } = range;
     const subject = `Docker cannot publish port ${hostPortsText(range)} for ${service}`;
@@ -110,7 +119,9 @@ export function portProblem(
   }
 }
 
-/** Docker listens on `0.0.0.0` only for IPv4, and on `::` only for IPv6. */
+/**
+ * Whether two port bindings conflict. Docker listens on `0.0.0.0` only for IPv4, and on `::` only for IPv6.
+ */
 function collide(wanted: HostPorts, taken: TakenPort): boolean {
   const [own, other] = [wanted.hostAddress, taken.hostAddress];
   if (own !== undefined && other !== undefined && own.includes(":") !== other.includes(":")) return false;
@@ -120,7 +131,10 @@ function collide(wanted: HostPorts, taken: TakenPort): boolean {
   return taken.isHttp ? compete(a, b) : overlap(a, b);
 }
 
-/** Returns the ports of the applications and workloads that stay in the cluster. Every node opens them, wherever they run. */
+/**
+ * Returns the host ports of the applications and workloads that stay in the cluster. Every node opens these
+ * ports, wherever the workloads run.
+ */
 async function portsOfOthers({ together, api }: Leaving): Promise<TakenPort[]> {
   const { states } = await api.client(ClusterService).list({});
   return states.flatMap(({ workloads }) => workloads).flatMap((workload) => {

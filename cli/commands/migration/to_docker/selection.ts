@@ -1,6 +1,6 @@
 /**
- * Reads the projects that migrate back to Docker, and decides which project name and profiles Docker gets. The functions change nothing,
- * and throw an Error with a reason.
+ * Reads the projects that migrate back to Docker, and decides which project name and profiles Docker gets.
+ * The functions change nothing, and throw an Error on failure.
  */
 
 import { basename, relative, resolve } from "node:path";
@@ -28,7 +28,7 @@ import type { ProjectInDocker, SelectedProject } from "./leaving.ts";
 
 type Command = Pick<Deployment, "options" | "action" | "api" | "io">;
 
-/** Options that undo those with which the command has selected its own project. */
+/** Option values that clear the flags with which the command selected its own project. */
 const NO_SELECTION = {
   file: [],
   envFile: [],
@@ -38,8 +38,9 @@ const NO_SELECTION = {
 } satisfies ProjectOptions;
 
 /**
- * Returns a project with the services that the flags activate, and with those of inactive profiles that are deployed or have data of
- * their own. `asked` is the project as the flags select it.
+ * Selects the services of a project to migrate back: the ones that the flags activate, plus services of
+ * inactive profiles that are deployed or have their own data. `asked` is the project as selected by the
+ * flags.
  */
 export async function selectProject(
   asked: Deployment["project"],
@@ -80,14 +81,18 @@ export async function selectProject(
   return { ...selected, ...await selectInDocker(selected, [...active, ...deployed]) };
 }
 
-/** Returns how to read the project that a value of `--with` names: an application, or its directory. */
+/**
+ * Returns the options and environment for reading a project named with `--with`. The value is an application
+ * name or a directory.
+ */
 export async function sourceOfOther(given: string, command: Command): Promise<ProjectSource> {
   const { api, io } = command;
   const options = { ...command.options, ...NO_SELECTION };
   if (given.includes("/")) return { options, io: inDirectory(resolve(io.cwd(), given), io) };
   const application = normalizedName(given);
   const { folders, nodeId, isDeployed } = await api.client(AppService).getFolders({ application });
-  // Only root sets a home directory. A token may have chosen every other path that the cluster has stored.
+  // Trust only the project directory on the home node, which only root can set. An API token may have chosen
+  // any other path stored in the cluster.
   const home = folders?.home?.nodeId === nodeId ? folders.home.folder : undefined;
   const docker = await DockerEngine.find(io)?.state();
   const [project] = projectsNamed(application, {
@@ -118,7 +123,10 @@ export async function sourceOfOther(given: string, command: Command): Promise<Pr
   };
 }
 
-/** Returns the names of the volumes that any of these projects mounts. One project can write to a volume that is unused for its owner. */
+/**
+ * Returns the names of the volumes that any of these projects mounts. A project can write to a volume that
+ * the volume's owner does not use.
+ */
 export function usedVolumes(
   inventories: readonly (readonly Pick<InventoryVolume, "name" | "state">[])[],
 ): Set<string> {
@@ -146,13 +154,16 @@ export function startCommand(
     ...compose?.namesServices ? compose.started : [],
   ];
   const quoted = (word: string) => /^[\w./-]+$/.test(word) ? word : shellWord(word);
-  // The command may be run with or without sudo.
+  // Set HOME explicitly, so that `~` means the same with or without sudo.
   const home = hasDocker && options.userHome !== undefined ? [`HOME=${quoted(options.userHome)}`] : [];
   const start = [...home, ...words.map(quoted)].join(" ");
   return changesDirectory ? `cd ${quoted(io.cwd())} && ${start}` : start;
 }
 
-/** Throws if the deployment was made with `-f` or `--env-file`, and the command has neither. Docker would get another configuration. */
+/**
+ * Throws if the application was deployed with `-f` or `--env-file`, but this command has neither. Docker
+ * would then get a different configuration.
+ */
 async function requireSameFiles(
   { application, folder }: Deployment["project"],
   command: Command,
@@ -170,7 +181,10 @@ async function requireSameFiles(
   );
 }
 
-/** Returns the flags that have selected the files and profiles of the current deployment; none if the cluster has not kept them. */
+/**
+ * Returns the flags that selected the files and profiles of the current deployment. Returns none if the
+ * cluster has not stored them.
+ */
 async function deployedArguments(application: string, { api }: Command): Promise<string[]> {
   const stored = await api.client(AppService).getProject({ application }).catch(() => undefined);
   return stored?.project?.arguments ?? [];
@@ -183,13 +197,14 @@ async function selectInDocker(
 ): Promise<Pick<SelectedProject, "options" | "compose">> {
   const { options, io } = selected;
   if (DockerEngine.find(io) === undefined) {
-    // Once it is a plain directory, only its name leads to the application.
+    // Once the project directory is no longer managed, only its name identifies the application, so add `-p`
+    // if the names differ.
     const { folder, application: { name } } = selected.project;
     return {
       options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },
     };
   }
-  // The printed command must also work in a shell that lacks this variable.
+  // Ignore COMPOSE_PROJECT_NAME, because the printed start command must also work in a shell without it.
   const { COMPOSE_PROJECT_NAME: _, ...environment } = io.environment();
   const unnamed = {
     options: { ...options, projectName: undefined },
@@ -221,7 +236,8 @@ async function nameInDocker(selected: SelectedProject, byDefault: string | undef
     projects: projectsOf((await localEngine(io)).docker),
     folders: projectFolders(selected),
   }).map(({ name }) => name);
-  // On another machine, only the names of the volumes that were copied from Docker tell the former name.
+  // If the project was migrated on another machine, its former name shows only in the names of the volumes
+  // that were copied from Docker.
   const former = inventory.flatMap(({ name, dockerVolume }) => {
     const suffix = name.slice(application.length);
     const isPrefixed = name.startsWith(`${application}_`) && dockerVolume.endsWith(suffix);
@@ -239,7 +255,10 @@ async function nameInDocker(selected: SelectedProject, byDefault: string | undef
     application;
 }
 
-/** Returns the profiles that activate the `started` services and no others. If these do not suffice, commands must name the services. */
+/**
+ * Returns profiles that activate the `started` services and no others. `namesServices` is set if profiles are
+ * not enough, so that commands must list the services.
+ */
 export function chooseProfiles(
   { services }: Pick<ComposeConfig, "services">,
   { started, given }: Record<"started" | "given", readonly string[]>,

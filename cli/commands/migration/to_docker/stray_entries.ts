@@ -1,7 +1,10 @@
 import { isIP } from "node:net";
 import type { Member } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 
-/** Returns a line that needs consent for each floating address or entry command that can lead visitors to another node than Docker's. */
+/**
+ * Returns a prompt line for each floating address or `--entry-command` that can send clients to a node other
+ * than the one where Docker will run the project.
+ */
 export function strayEntries(
   members: readonly Member[],
   { node, nodeId }: { node: string; nodeId: string },
