@@ -9,10 +9,13 @@ import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 import { imagesOf } from "../spec/mounted_images.ts";
 
-/** Number of versions of a service's image that each node keeps, so that a rollback needs no download. Failed ones do not count. */
+/**
+ * Number of versions of a service's image that each node keeps, so that a rollback needs no download.
+ * Versions whose rollout failed do not count.
+ */
 const KEPT_VERSIONS = 2;
 
-/** Everything that uses images and secrets. */
+/** The sources of everything that uses images and secrets: workloads, schedules and applications. */
 interface Users {
   core: Pick<ClusterCore, "list">;
   schedules: Pick<ScheduleRecords, "list">;
@@ -23,14 +26,16 @@ interface Users {
 export async function requiredImages({ core, schedules, apps }: Users): Promise<RequiredImages> {
   const current = new Set(schedules.list().flatMap(({ request }) => imagesOf(request).map(imageKey)));
   const history = new Set<string>();
-  // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
+  // Keep the images of workloads on all nodes. If a workload's node fails, this node may have the only other
+  // copy of the image, even if it originally pulled it from that node.
   for (const { workload } of core.list()) {
     for (const { imageDigest } of workload.sourceRequest ? imagesOf(workload.sourceRequest) : []) {
       (hasEnded(workload) ? history : current).add(imageDigest);
     }
   }
   for (const application of apps.names) {
-    // New revisions are decoded on the way, and the agent must do its other work in between.
+    // Yield to the event loop, because decoding the new revisions of many applications would block the
+    // agent's other work.
     await nextTurn();
     const versions = new Map<string, Set<string>>();
     const failed = new Set(apps.rollout(application)?.value.failures.map(({ revision }) => revision));
@@ -67,7 +72,7 @@ export function secretUsers({ core, schedules, apps }: Users): Map<string, strin
   }
   for (const { id, request } of schedules.list()) add(`schedule ${request.name || id}`, request);
   for (const application of apps.names) {
-    // Services use their secrets even while none of their replicas runs.
+    // A service counts as using its secrets even while none of its replicas is running.
     for (const revision of [apps.record(application)?.revision, apps.rollout(application)?.value.serving]) {
       for (const { service } of apps.revision(application, revision ?? "")?.services ?? []) {
         add(`${application}/${service!.name}`, service!.template);

@@ -1,7 +1,10 @@
 /**
- * Scheduling: what should run (apps/ for applications, cron/ for scheduled jobs), on which node it starts (placement/), how it gets to
- * another one (moves/), which node answers a call about it (forwarding/), and what it has written (logs/).
- * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed node's workload.
+ * Scheduling decides what should run (apps/ for applications, cron/ for scheduled jobs), on which node it
+ * starts (placement/), and how it moves to another node (moves/). It also forwards calls to a workload's node
+ * (forwarding/) and reads logs (logs/).
+ *
+ * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed
+ * node's workload.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -37,15 +40,18 @@ import { openPlacement, type Placement } from "./placement/mod.ts";
 import { requireCompleteVolumes } from "./apps/app_folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 
-/** The stored applications and schedules. Lower wings read them too, so they open before those. */
+/**
+ * The stored applications and schedules. Lower subsystems read them too, so they are opened before those
+ * subsystems.
+ */
 export interface DesiredState {
   apps: AppStore;
   schedules: ScheduleRecords;
-  /** This node's votes on who starts a scheduled job. */
+  /** This node's votes on which node starts each scheduled run. */
   runVotes: RunVotes;
-  /** See {@linkcode requiredImages}. */
+  /** Returns the images that the cluster's workloads, schedules and applications need. */
   requiredImages(core: ClusterCore): Promise<RequiredImages>;
-  /** See {@linkcode secretUsers}. */
+  /** Returns the names of the workloads, services and schedules that use each secret. */
   secretUsers(core: ClusterCore): Map<string, string[]>;
 }
 
@@ -68,7 +74,7 @@ export interface SchedulingOptions {
   identity: NodeIdentity;
   engine: ContainerEngine;
   images: Images;
-  /** Clock for schedules, milliseconds since the epoch. */
+  /** Returns the current time for schedules, in milliseconds since the epoch. */
   scheduleClock: () => number;
   audit: Audit;
   desired: DesiredState;
@@ -90,7 +96,10 @@ export interface SchedulingWing {
   apps: Apps;
 }
 
-/** Opens the features of this wing. The controller of applications waits for `apps.watcher.start`. */
+/**
+ * Opens the features of the scheduling subsystem. The application controller does not act until
+ * `apps.watcher.start` is called.
+ */
 export function openScheduling(node: NodeContext, options: SchedulingOptions): SchedulingWing {
   const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
   const { identity, engine, images, scheduleClock, audit, desired, cluster } = options;
@@ -227,7 +236,8 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     logTag: () =>
       logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
-        // The first test is much faster, and this runs for each kept log at each change of the state.
+        // Check `names` first because it is much faster. This function runs for every retained log at every
+        // change of the node's state.
         isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
       }),
     takeovers,

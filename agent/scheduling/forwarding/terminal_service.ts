@@ -24,7 +24,7 @@ export function terminalService(
       });
       terminals.set(terminal, { owner: clientName(context), input: writable });
       undo.defer(() => terminals.delete(terminal));
-      // If the client does not read, this generator stays suspended.
+      // Also clean up on abort, because this generator stays suspended if the client does not read.
       context.signal.addEventListener("abort", () => undo.dispose(), { once: true });
       const first = create(ExecRequestSchema, { request: { case: "start", value: start } });
       for await (const message of exec(withFirst(first, readable.values()), context)) {

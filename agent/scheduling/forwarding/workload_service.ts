@@ -40,7 +40,7 @@ import { formatPosition, restsAfter } from "./log_position.ts";
 export const MAX_SESSIONS = 128;
 /** Maximum number of concurrent log streams. Further ones get `resource_exhausted`. */
 export const MAX_LOG_STREAMS = 256;
-/** Maximum length of the user name and of the working directory in an exec request, characters. */
+/** Maximum length of the user name and of the working directory in an exec request, in characters. */
 const MAX_EXEC_FIELD = 4_096;
 
 export interface WorkloadApiOptions {
@@ -266,7 +266,7 @@ function active(verb: string, { id, record: { outcome }, phase, reason }: Worklo
   throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it has ${outcome}, ${reason}`);
 }
 
-/** Validates the command of a request. Throws `invalid`. */
+/** Validates and returns the command of an exec request. Throws `invalid` if it is malformed. */
 function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
   const args = parseArgs(request.args);
   if (args.length === 0) throw new RuntimeError("invalid", 'Cannot accept args "": a command is needed');
@@ -345,7 +345,8 @@ export function clusterWorkloads(
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.extend({ ...request, id }, context);
       const response = await remote(nodeId).extend({ ...request, id }, forwarded(context));
-      // This node then knows the new time, even if the other one fails.
+      // Fetch the other node's state, so that this node knows the workload's new expiry time even if that
+      // node fails.
       await states.catchUp(nodeId);
       return response;
     },

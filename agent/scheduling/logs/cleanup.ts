@@ -5,8 +5,9 @@ import type { LogsOptions } from "./types.ts";
 type Options = Pick<LogsOptions, "apps" | "engine" | "manager" | "log">;
 
 /**
- * Deletes the kept logs of an application once it is removed, as `docker compose down` does, until the result is disposed. A node that was
- * down learns of the removal first, and stops its replicas later.
+ * Deletes the retained logs of an application when it is removed, as `docker compose down` does. Runs until
+ * the result is disposed. Also watches stopping workloads, because a node that was down learns of the removal
+ * first and stops its replicas later.
  */
 export function removeLogsWithApplications(options: Options): AsyncDisposable {
   const { apps, engine, manager, log } = options;
@@ -27,7 +28,10 @@ export function removeLogsWithApplications(options: Options): AsyncDisposable {
   };
 }
 
-/** Deletes the logs of removed containers that belong to an application which is gone, or to an earlier one of its name. */
+/**
+ * Deletes the logs of removed containers that belong to a removed application, or to an earlier application
+ * with the same name.
+ */
 async function removeLogsOfEarlier(name: string, { apps, engine, log }: Options): Promise<void> {
   try {
     let ids: string[] | undefined;
@@ -35,7 +39,7 @@ async function removeLogsOfEarlier(name: string, { apps, engine, log }: Options)
       if (applicationOf(kept) !== name) return false;
       if (!apps.names.has(name)) return true;
       ids ??= apps.idsOf(name);
-      // Without ids, the revision has not arrived yet.
+      // If `ids` is empty, the application's revision has not arrived yet, so keep the log.
       return ids.length > 0 && kept.applicationId !== "" && !ids.includes(kept.applicationId);
     });
   } catch (error) {

@@ -6,37 +6,44 @@ import type { Selection } from "./selection.ts";
 import { failureReason, NODE_IS_DOWN } from "./survey.ts";
 import type { ListedLog, LogEvent, LogRange, LogsOptions, LogSource, Missing } from "./types.ts";
 
-/** Interval at which a call looks for new containers in this node's view, and reconnects to others; milliseconds. */
+/**
+ * How often a call that follows logs looks for new containers and reconnects to other nodes, in milliseconds.
+ */
 const SEARCH_INTERVAL_MS = 250;
-/** Time for which a log cannot be read before the client is told, milliseconds. An agent restarts in less. */
+/**
+ * How long a log may be unreadable before the client is told, in milliseconds. An agent restart takes less.
+ */
 export const SILENT_OUTAGE_MS = 10_000;
 
 export interface FollowOptions extends Pick<LogsOptions, "nodeId" | "core"> {
   request: ReadLogsRequest;
   reader: Pick<NodeReader, "read" | "nodeName">;
-  /** Where the logs continue whose existing lines have been sent. */
+  /** Where to continue reading each log whose existing lines have already been sent. */
   starts: ReadonlyMap<ListedLog, LogRange>;
-  /** What the client knows to be missing. */
+  /** The missing logs that have already been reported to the client. */
   reported: readonly Missing[];
   signal: AbortSignal;
 }
 
-/** The followed log of a workload on one node. */
+/** The state of following one workload's log on one node. */
 interface Follower {
   source: LogSource;
-  /** What has not been sent yet. */
+  /** The part of the log that has not been sent yet. */
   range: LogRange;
-  /** `due`: to be read as soon as its node is reachable. `ended`: read to its end. */
+  /**
+   * `due`: the log is to be read as soon as its node is reachable. `ended`: the log has been read to its end.
+   */
   state: "due" | "reading" | "ended";
-  /** Time of the last lines that were sent, milliseconds since the epoch. */
+  /** Timestamp of the last log lines that were sent, in milliseconds since the epoch. */
   lastMs?: bigint;
-  /** Since when it cannot be read, in monotonic milliseconds, and why. */
+  /** Set while the log cannot be read: since when (in monotonic milliseconds), and why. */
   outage?: { sinceMs: number; reason: string; isReported: boolean };
 }
 
 /**
- * Yields new lines of the selected workloads as they arrive, also of containers that start later. Reconnects to nodes without losing or
- * repeating lines. Ends at the request's `untilMs`, or when the selection is over. Throws if `signal` aborts.
+ * Yields new log lines of the selected workloads as they arrive, including those of containers that start
+ * later. Reconnects to nodes without losing or repeating lines. Ends at the request's `untilMs`, or when all
+ * selected workloads and applications are gone. Throws if `signal` aborts.
  */
 export async function* followLogs(selection: Selection, options: FollowOptions): AsyncGenerator<LogEvent> {
   await using following = new Following(selection, options);
@@ -44,7 +51,8 @@ export async function* followLogs(selection: Selection, options: FollowOptions):
   const timer = setInterval(() => following.events.wake(), SEARCH_INTERVAL_MS);
   try {
     for (;;) {
-      // An agent that stops must not end the call normally, which would mean that the logs are complete.
+      // If the agent is stopping, fail the call. A normal end would tell the client that the logs are
+      // complete.
       options.signal.throwIfAborted();
       if (performance.now() - searchedMs >= SEARCH_INTERVAL_MS / 2) {
         searchedMs = performance.now();
@@ -85,16 +93,18 @@ class Following implements AsyncDisposable {
     }
   }
 
-  /** Starts the reads that are due. Returns the outages that the client must be told. */
+  /** Starts reading the logs that are due. Returns the outages to report to the client. */
   search(): LogEvent[] {
     for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
       const key = keyOf(source);
-      // A job, or a container that crashes at once, can have ended before this node has heard of it.
+      // Also read logs that are no longer active. A job, or a container that crashes at once, can exit before
+      // this node hears of it.
       const isUnread = source.isCurrent && !this.#followers.has(key) &&
         !this.#options.core.isStopped(source.id);
       if (!source.isActive && !isUnread) continue;
       const follower = this.#followers.get(key) ?? { source, range: this.#startOf(source), state: "due" };
-      // A workload can get a new container on the same node, as after a failed update.
+      // Read an ended log again, because a workload can get a new container on the same node, for example
+      // after a failed update.
       if (follower.state === "ended") follower.state = "due";
       this.#followers.set(key, follower);
     }
@@ -106,7 +116,7 @@ class Following implements AsyncDisposable {
     return [...this.#followers.values()].flatMap((follower) => this.#report(follower));
   }
 
-  /** Reports whether no more lines can come from reachable nodes. */
+  /** Returns whether no more log lines can come from reachable nodes. */
   isOver(): boolean {
     const isReading = (follower: Follower) => follower.state === "reading" && this.#isReachable(follower);
     return !this.#followers.values().some(isReading) && (this.#hasExpired || this.#selection.isOver());
@@ -122,7 +132,7 @@ class Following implements AsyncDisposable {
     return Date.now() >= (this.#options.request.untilMs ?? Infinity);
   }
 
-  /** Returns where a log begins that was not found at the start of the call. */
+  /** Returns where to start reading a log that did not exist at the start of the call. */
   #startOf({ id, nodeId }: LogSource): LogRange {
     const { sinceMs, resume } = this.#options.request;
     const after = offsetOn(nodeId, resume?.positions[id] ?? "");
@@ -168,7 +178,8 @@ class Following implements AsyncDisposable {
       const wanted = { ...follower.range, untilMs, follow: true, signal: this.#closed.signal };
       for await (const value of reader.read(source, wanted)) {
         follower.outage = undefined;
-        // After a reconnection, the lines of the outage must not be skipped as existing ones.
+        // Replace `tail: 0` with a start time, so that a reconnect does not skip the lines written during the
+        // outage.
         if (follower.range.tail === 0) follower.range = { sinceMs: calledMs };
         if (value.data.length === 0) continue;
         follower.range = { after: offsetOn(source.nodeId, value.position) };
@@ -182,7 +193,7 @@ class Following implements AsyncDisposable {
         return;
       }
     }
-    // An offset means nothing in the log of the next container.
+    // Switch from a byte offset to a time, because the offset is meaningless in the next container's log.
     const { after } = follower.range;
     if (after !== undefined) {
       follower.range = { sinceMs: follower.lastMs === undefined ? calledMs : follower.lastMs + 1n };

@@ -7,22 +7,28 @@ import { type Lines, type NodeReader, offsetOn } from "./node_reader.ts";
 import { failureReason } from "./survey.ts";
 import type { ListedLog, LogEvent, LogRange, Missing } from "./types.ts";
 
-/** Timeout for the next existing lines of a log, milliseconds. After it, the call gives up all logs of that node. */
+/**
+ * How long to wait for the next existing lines of a log, in milliseconds. After this timeout, the call gives
+ * up on all logs of that node.
+ */
 export const NEXT_LINES_MS = 10_000;
-/** Maximum number of replicas whose last lines one call counts at a time. */
+/** Maximum number of replicas whose last log lines one call counts concurrently. */
 const CONCURRENT_COUNTS = 16;
 
 const NEWLINE = 10;
 
-/** Reads the lines that exist when a call begins. */
+/** Reads the log lines that already exist when a call begins. */
 export class History {
-  /** What is left to follow of each log, oldest first. For a removed container, that is what a later one with its id writes. */
+  /**
+   * The range of each log that remains to be followed, oldest log first. For a removed container, this is
+   * whatever a later container with the same id writes.
+   */
   readonly rests = new Map<ListedLog, LogRange>();
   readonly #request: ReadLogsRequest;
   readonly #reader: Pick<NodeReader, "read" | "nodeName" | "signal">;
-  /** Aborts the reads on a node that is too slow, by node id. */
+  /** Controllers that abort all reads from a node that is too slow, by node id. */
   readonly #nodes = new Map<string, AbortController>();
-  /** Failures that the client has not been told yet. */
+  /** Failures that have not been reported to the client yet. */
   readonly #missing: Missing[] = [];
   readonly #failed = new Set<ListedLog>();
 
@@ -31,7 +37,10 @@ export class History {
     this.#reader = reader;
   }
 
-  /** Yields the requested lines of logs that are sorted by their creation, in the order of time, and the nodes that fail meanwhile. */
+  /**
+   * Yields the requested lines of `logs` in time order, and a notice for each node that fails meanwhile.
+   * `logs` must be sorted by creation time.
+   */
   async *read(logs: readonly ListedLog[]): AsyncGenerator<LogEvent> {
     const { sinceMs = 0n, untilMs = Infinity, resume } = this.#request;
     const inPeriod = logs.filter(({ createdMs, removedMs = Infinity }) =>
@@ -59,7 +68,8 @@ export class History {
   }
 
   async *#send(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
-    // A resumed call skips the containers that were removed before the first call.
+    // Lines of containers that were removed before following began get no position, because a resumed call
+    // skips those containers.
     const isPast = log.removedMs !== undefined &&
       log.removedMs < (this.#request.resume?.followingMs ?? Infinity);
     for await (const lines of this.#lines(log, range)) {
@@ -68,7 +78,10 @@ export class History {
     }
   }
 
-  /** Divides the request's `tail` among the logs of each name. */
+  /**
+   * Returns the range to read from each log. If several logs have the same name, the request's `tail` is
+   * divided among them.
+   */
   async #ranges(logs: readonly ListedLog[]): Promise<Map<ListedLog, LogRange>> {
     const { tail, sinceMs, untilMs } = this.#request;
     const ranges = new Map<ListedLog, LogRange>(logs.map((log) => [log, { tail, sinceMs, untilMs }]));
@@ -84,14 +97,17 @@ export class History {
     return ranges;
   }
 
-  /** Returns how many of the last `tail` lines of these logs each has. Reads only the logs that can have any, newest first. */
+  /**
+   * Returns how many of the overall last `tail` lines are in each of these logs. Reads the newest logs first,
+   * and skips those that cannot contribute.
+   */
   async #countLast(logs: readonly ListedLog[], tail: number): Promise<Map<ListedLog, number>> {
     const { sinceMs, untilMs } = this.#request;
     const endOf = ({ removedMs = Number.MAX_SAFE_INTEGER }: ListedLog) => removedMs;
-    /** The last lines so far, newest first. */
+    /** The chunks that hold the last `tail` lines found so far, newest first. */
     let last: { log: ListedLog; writtenMs: bigint; count: number }[] = [];
     let missing = tail;
-    /** Number of lines that were read of each log. */
+    /** Number of lines that were read from each log. */
     const sizes = new Map<ListedLog, number>();
     for (const log of logs.toReversed().sort((a, b) => endOf(b) - endOf(a))) {
       if (missing === 0 && endOf(log) <= last.at(-1)!.writtenMs) break;
@@ -112,12 +128,16 @@ export class History {
     }
     const counts = new Map<ListedLog, number>();
     for (const { log, count } of last) counts.set(log, (counts.get(log) ?? 0) + count);
-    // A log that is wanted from its start may have grown since it was counted, and would then lose its first lines.
+    // Use the full `tail` for a log whose lines are all wanted. It may have grown since it was counted, and
+    // the exact count would then cut off its first lines.
     for (const [log, size] of sizes) if ((counts.get(log) ?? 0) === size) counts.set(log, tail);
     return counts;
   }
 
-  /** Yields the lines of a log. If that fails, notes it and ends. Throws only if the client has left. */
+  /**
+   * Yields the lines of a log. If reading fails, records the failure and returns. Throws only if the client
+   * has disconnected.
+   */
   async *#lines(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
     if (this.#failed.has(log)) return;
     const node = this.#nodes.get(log.nodeId) ?? new AbortController();
@@ -129,14 +149,14 @@ export class History {
     try {
       signal.throwIfAborted();
       for await (const lines of this.#reader.read(log, { ...range, removedMs: log.removedMs, signal })) {
-        // The time that the client takes does not count.
+        // Pause the timeout while the client consumes the lines.
         clearTimeout(timer);
         yield lines;
         timer = startTimer();
       }
     } catch (error) {
       this.#reader.signal.throwIfAborted();
-      if (error instanceof RuntimeError && error.code === "not-found") return; // it has just been deleted
+      if (error instanceof RuntimeError && error.code === "not-found") return; // the log has just been deleted
       this.#failed.add(log);
       const reason = failureReason(signal.aborted ? signal.reason : error);
       const names = log.removedMs === undefined ? [log.name] : [];

@@ -5,19 +5,20 @@ const MAX_OPENED_AT_ONCE = 32;
 
 /** A sequence of items that are sorted by time. */
 export interface TimedSource<Item> {
-  /** Time before which it has no items, milliseconds since the epoch. */
+  /** The source has no items before this time, in milliseconds since the epoch. */
   startMs: number;
   open(): AsyncGenerator<Item>;
 }
 
 /**
- * Merges sources by the time of their items; at the same time, the earlier source goes first. `sources` must be sorted by their start.
- * Each is opened only when its start is reached, so that a long history needs few streams at a time. Holds one item of each.
+ * Merges sources by the time of their items. On a tie, the earlier source goes first. `sources` must be
+ * sorted by `startMs`. Each source is opened only when its start is reached, so that a long history needs few
+ * open streams. Buffers one item per open source.
  */
 export async function* mergeByTime<Item extends { writtenMs: bigint }>(
   sources: readonly TimedSource<Item>[],
 ): AsyncGenerator<Item> {
-  /** The open sources in their order, each with its next item. */
+  /** The open sources in their original order, each with its next item. */
   const heads = new Map<AsyncGenerator<Item>, Item | undefined>();
   const advance = async (items: AsyncGenerator<Item>) => {
     const { done, value } = await items.next();
@@ -54,7 +55,7 @@ export class FanIn<Item> implements Disposable {
   #isWoken = false;
   #isClosed = false;
 
-  /** Resolves when the consumer is done with the item, or has left. */
+  /** Passes an item to the consumer. Resolves when the consumer has processed it or has disconnected. */
   send(item: Item): Promise<void> {
     if (this.#isClosed) return Promise.resolve();
     return new Promise((done) => {
@@ -63,13 +64,13 @@ export class FanIn<Item> implements Disposable {
     });
   }
 
-  /** Ends the current or the next wait of the consumer. */
+  /** Wakes the consumer from its current wait, or from the next one if it is not waiting. */
   wake(): void {
     this.#isWoken = true;
     this.#wake();
   }
 
-  /** Waits for items or {@linkcode wake}, and yields those that are pending then. */
+  /** Waits for items or for {@linkcode wake}, then yields all pending items. */
   async *receive(): AsyncGenerator<Item> {
     if (!this.#isWoken) await new Promise<void>((resolve) => this.#wake = resolve);
     this.#isWoken = false;

@@ -1,7 +1,8 @@
 /**
- * The logs of applications, services and workloads from all nodes, including those of removed containers. Lines stay on the node that
- * has written them. A call resolves its names (selection.ts), lists the logs on the nodes that have any (log_tag.ts, survey.ts), merges
- * their lines by time (history.ts), and then follows the running containers (follow.ts).
+ * Reads the logs of applications, services and workloads from all nodes, including the logs of removed
+ * containers. Log lines stay on the node that wrote them. A call resolves the requested names (selection.ts),
+ * lists the logs on the nodes that have any (log_tag.ts, survey.ts), merges the lines by time (history.ts),
+ * and then follows the running containers (follow.ts).
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
@@ -24,7 +25,7 @@ import { checkNames, Selection } from "./selection.ts";
 import { listLocalLogs, surveyLogs } from "./survey.ts";
 import type { LogEvent, LogsOptions } from "./types.ts";
 
-/** Opens the services for logs, and deletes the logs of applications once these are removed. */
+/** Opens the API services for logs, and starts deleting the logs of applications that are removed. */
 export function openLogs(options: LogsOptions): Feature {
   return {
     ...removeLogsWithApplications(options),
@@ -34,7 +35,7 @@ export function openLogs(options: LogsOptions): Feature {
           for await (const event of readLogs(request, context, options)) yield { event };
         },
       },
-      // Logs can contain secrets.
+      // Reading logs requires the role "operate", because logs can contain secrets.
       access: {
         read: {
           role: "operate",
@@ -72,7 +73,8 @@ async function* readLogs(
   if (missing.length === 0) selection.requireEachIn(names);
   const withoutLog = names.filter((name) => !found.has(name) && !unreached.has(name));
   yield { case: "start", value: { names, withoutLog, isGroup: selection.isGroup } };
-  // An agent that has just restarted takes other nodes for down. If they are, the follower reports them.
+  // Do not report missing nodes on a resumed call, because an agent that has just restarted wrongly sees
+  // other nodes as down. `followLogs` reports them if they really are.
   const reported = request.resume === undefined ? missing : [];
   for (const value of reported) yield { case: "missing", value };
   const reader = new NodeReader({ ...options, context });

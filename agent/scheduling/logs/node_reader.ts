@@ -9,7 +9,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { forwarded } from "../../rpc/principal.ts";
 import type { LogRange, LogsOptions, LogSource } from "./types.ts";
 
-/** See `LogLines`. */
+/** A chunk of lines from one workload's log. See the protobuf message `LogLines`. */
 export interface Lines {
   name: string;
   workloadId: string;
@@ -20,7 +20,7 @@ export interface Lines {
 }
 
 export interface ReadOptions extends LogRange {
-  /** Selects the log of a removed container. */
+  /** If set, reads the log of the container that was removed at this time. */
   removedMs?: number;
   follow?: boolean;
   signal: AbortSignal;
@@ -36,7 +36,7 @@ export class NodeReader {
     this.#options = options;
   }
 
-  /** Aborts when the client has left. */
+  /** A signal that aborts when the client disconnects. */
   get signal(): AbortSignal {
     return this.#options.context.signal;
   }
@@ -45,7 +45,10 @@ export class NodeReader {
     return this.#options.core.nodeName(nodeId) ?? nodeId;
   }
 
-  /** Yields the lines of one log. With `follow`, the first result has no data. Throws the errors of the call. */
+  /**
+   * Yields the lines of one log. With `follow`, the first chunk is empty. Errors of the underlying call are
+   * rethrown.
+   */
   async *read({ id, nodeId, name }: LogSource, options: ReadOptions): AsyncGenerator<Lines> {
     const { network, local } = this.#options;
     const { removedMs = 0, signal, ...range } = options;
@@ -68,13 +71,16 @@ export class NodeReader {
       }
       scope.signal.throwIfAborted();
     } finally {
-      // Leaving the loop does not end a call to another node.
+      // Abort explicitly, because leaving the loop does not cancel a call to another node.
       left.abort();
     }
   }
 }
 
-/** Returns the value of `after` that continues a log at the `position` of its lines; undefined if that is on another node. */
+/**
+ * Converts a log position to the `after` value that continues the log on the node `nodeId`. Returns undefined
+ * if the position refers to another node.
+ */
 export function offsetOn(nodeId: string, position: string): string | undefined {
   return position.startsWith(`${nodeId}/`) ? position.slice(nodeId.length + 1) : undefined;
 }

@@ -13,10 +13,10 @@ export const MAX_LOG_NAMES = 256;
 
 type Options = Pick<LogsOptions, "nodeId" | "core" | "apps" | "search"> & { scope?: Scope };
 
-/** A container's log as its node describes it. */
+/** A container's log, as described by the node that stores it. */
 interface OwnedLog {
   id: string;
-  /** See `LogOwner`. */
+  /** The name of the workload or replica that wrote the log. See `LogOwner`. */
   name: string;
   applicationId: string;
   isRemoved: boolean;
@@ -26,11 +26,11 @@ interface OwnedLog {
 export interface SelectedInstance extends LogSource {
   /** Whether it is the highest-ranked instance of its workload. */
   isCurrent: boolean;
-  /** Whether it can still write lines. */
+  /** Whether the instance can still write log lines. */
   isActive: boolean;
 }
 
-/** Throws `not-found` unless all names are of applications or workloads in a scope. */
+/** Throws `not-found` unless every name refers to an application or workload within the token's scope. */
 export function checkNames(
   names: readonly string[],
   options: Pick<Options, "apps"> & { scope: Scope },
@@ -39,12 +39,18 @@ export function checkNames(
   for (const text of names) if (applicationIn(text, options) === undefined) options.scope.workload(text);
 }
 
-/** The applications, services, replicas and workloads that a request names. Decides which logs belong to them. */
+/**
+ * The applications, services, replicas and workloads that a log request names. Decides which logs belong to
+ * them.
+ */
 export class Selection {
   readonly #options: Options;
-  /** Names of applications, services and replicas. */
+  /** The requested names that refer to applications, services or replicas. */
   readonly #groups: string[] = [];
-  /** Ids of the selected applications when the call began, by their names; see `AppStore.idsOf`. */
+  /**
+   * The ids that each selected application had when the call began, by application name. See
+   * `AppStore.idsOf`.
+   */
   readonly #applications = new Map<string, readonly string[]>();
   readonly #workloads = new Map<string, LogLocation & { name: string }>();
 
@@ -52,7 +58,10 @@ export class Selection {
     this.#options = options;
   }
 
-  /** Throws `not-found` for a name that is unknown or outside the scope, and `invalid` for too many names or none. */
+  /**
+   * Resolves the names in a log request. Throws `not-found` for a name that is unknown or outside the scope,
+   * and `invalid` if there are no names or too many.
+   */
   static async resolve(names: readonly string[], options: Options): Promise<Selection> {
     checkCount(names);
     const selection = new Selection(options);
@@ -79,13 +88,16 @@ export class Selection {
     return [...this.#applications.keys()];
   }
 
-  /** Ids of the selected workloads whose logs do not name a selected application. */
+  /**
+   * Ids of the selected workloads whose logs must be found by id, because they do not carry a selected
+   * application's name.
+   */
   get workloadIds(): string[] {
     const adopted = this.applications.flatMap((name) => this.#options.apps.record(name)?.adoptedId || []);
     return [...this.#workloads.keys(), ...adopted];
   }
 
-  /** Applications and workload ids under which nodes publish the selected logs; see `logTag`. */
+  /** The application names and workload ids under which nodes advertise the selected logs. See `logTag`. */
   get keys(): string[] {
     const ofReplicas = this.#workloads.keys().flatMap((id) =>
       this.#instancesOf(id).flatMap(({ workload }) => workload.sourceRequest?.replica?.application ?? [])
@@ -93,13 +105,16 @@ export class Selection {
     return [...this.#applications.keys(), ...this.#workloads.keys(), ...ofReplicas];
   }
 
-  /** Whether nodes other than those of {@linkcode sources} can have run a selected workload. */
+  /** Whether a selected workload may have run earlier on a node that {@linkcode sources} does not list. */
   get hasPast(): boolean {
     const hasMoved = (id: string) => this.#instancesOf(id).some(({ workload }) => workload.generation > 1);
     return this.#groups.length > 0 || this.#workloads.keys().some(hasMoved);
   }
 
-  /** Returns the instances of all selected workloads, and the nodes with a log of each named workload that has none. */
+  /**
+   * Returns the instances of all selected workloads. For a named workload without an instance, returns the
+   * nodes that have its log.
+   */
   sources(): SelectedInstance[] {
     const { core, nodeId } = this.#options;
     const replicas = this.applications.flatMap((name) =>
@@ -128,7 +143,10 @@ export class Selection {
     return [...listed, ...gone];
   }
 
-  /** Returns the name under which the lines of a log are sent; undefined if it is not selected, or not for this client. */
+  /**
+   * Returns the name under which a log's lines are sent. Returns undefined if the log is not selected, or
+   * this client may not read it.
+   */
   nameOf(log: OwnedLog): string | undefined {
     const { apps, scope } = this.#options;
     const { id, name, applicationId, isRemoved } = log;
@@ -145,7 +163,8 @@ export class Selection {
     if (!this.#matches(name)) return undefined;
     const ids = this.#applications.get(application)!;
     if (ids.includes(applicationId)) return name;
-    // It may be of an earlier application with this name, which had another owner.
+    // A log without a known application id may belong to an earlier application with this name and another
+    // owner. So hide it from scoped tokens if its container was removed.
     const isUnknown = applicationId === "" || ids.length === 0;
     return isUnknown && (scope === undefined || !isRemoved) ? name : undefined;
   }
@@ -159,7 +178,10 @@ export class Selection {
     return [...Array.from(this.#workloads.values(), ({ name }) => name), ...replicas.filter(this.#matches)];
   }
 
-  /** Throws `not-found` if none of these replicas belongs to one of the selected applications or services. */
+  /**
+   * Throws `not-found` if a selected application, service or replica name matches none of the replicas in
+   * `names`.
+   */
   requireEachIn(names: readonly string[]): void {
     const empty = this.#groups.find((text) => !names.some((name) => includes(text, name)));
     if (empty === undefined) return;
@@ -173,7 +195,9 @@ export class Selection {
     throw new RuntimeError("not-found", `Cannot read the log of "${empty}": ${reason}`);
   }
 
-  /** Reports whether all selected applications are gone, and all selected workloads have ended for good. */
+  /**
+   * Returns whether all selected applications are gone, and all selected workloads have stopped permanently.
+   */
   isOver(): boolean {
     const { apps, core } = this.#options;
     const exists = ([name, ids]: [string, readonly string[]]) => {
@@ -195,13 +219,16 @@ export class Selection {
   }
 }
 
-/** Returns the application that a name such as `shop/web` is in; undefined if the client has no such application. */
+/**
+ * Returns the application that a name such as `shop/web` refers to, or undefined if it does not exist or is
+ * outside the client's scope.
+ */
 function applicationIn(text: string, { apps, scope }: Pick<Options, "apps" | "scope">): string | undefined {
   const application = parseServiceName(text)?.application ?? text;
   return apps.names.has(application) && (scope?.covers(application) ?? true) ? application : undefined;
 }
 
-/** Reports whether `APP`, `APP/SERVICE` or `APP/SERVICE.N` includes a replica. */
+/** Returns whether a name of the form `APP`, `APP/SERVICE` or `APP/SERVICE.N` matches a replica. */
 function includes(text: string, replica: string): boolean {
   return replica === text || replica.startsWith(`${text}/`) || replica.replace(/\.\d+$/, "") === text;
 }

@@ -8,12 +8,12 @@ import { mayHaveLogs } from "./log_tag.ts";
 import type { SelectedInstance, Selection } from "./selection.ts";
 import type { ListedLog, LogsOptions, Missing } from "./types.ts";
 
-/** Timeout for the list of a node's logs, milliseconds. */
+/** Timeout for fetching the list of a node's logs, in milliseconds. */
 export const LIST_LOGS_MS = 5_000;
-/** Maximum number of nodes that one call asks for their lists at a time. */
+/** Maximum number of nodes that one call asks for their log lists concurrently. */
 const CONCURRENT_LISTS = 32;
 
-/** Reasons for `MissingLogs`. */
+/** Reasons why a node's logs are missing, as sent in `MissingLogs`. */
 export const NODE_IS_DOWN = "the node is down";
 export const NODE_IS_SLOW = "the node did not answer in time";
 
@@ -23,7 +23,9 @@ type Options = Pick<LogsOptions, "nodeId" | "core" | "enrolled" | "network" | "e
 type Wanted = { applications: string[]; workloadIds: string[] };
 type Node = Pick<NodeSummary, "id" | "name" | "life" | "kind" | "header">;
 
-/** The selected logs of the nodes that have answered, oldest first, and the other nodes that may have some. */
+/**
+ * The selected logs on the nodes that responded, oldest first, and the unresponsive nodes that may have more.
+ */
 export interface Survey {
   logs: ListedLog[];
   missing: Missing[];
@@ -69,7 +71,10 @@ export function failureReason(error: unknown): string {
   return error instanceof RuntimeError && error.code === "timeout" ? NODE_IS_SLOW : reasonOf(error);
 }
 
-/** Returns the nodes that gossip knows, and as failed ones those members and `others` that have been down since this agent started. */
+/**
+ * Returns the nodes that gossip knows. Also returns, marked as failed, the enrolled members and `others` that
+ * gossip does not know because they have been down since this agent started.
+ */
 function allNodes(others: readonly string[], { core, enrolled }: Options): Node[] {
   const nodes = new Map<string, Node>(core.nodes().map((node) => [node.id, node]));
   const named = others.map((id) => ({ id, name: core.nodeName(id) ?? id }));
@@ -98,7 +103,8 @@ async function surveyNode(
       : (await network.client(NodeLogService, nodeId).list(wanted, { signal, timeoutMs: LIST_LOGS_MS })).logs;
     const logs = listed.flatMap(({ workloadId: id, createdMs, removedMs, ...owner }) => {
       const isRemoved = removedMs !== 0n;
-      // The cluster's state may know a current container under another name than its node's list.
+      // Fall back to the name in the cluster's state, which can differ from the name in the node's log list
+      // for a current container.
       const name = selection.nameOf({ id, ...owner, isRemoved }) ??
         here.find((each) => each.id === id && !isRemoved)?.name;
       const times = { createdMs: Number(createdMs), removedMs: Number(removedMs) || undefined };

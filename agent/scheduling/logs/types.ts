@@ -26,18 +26,18 @@ export interface LogsOptions {
 /** A response of `LogService.Read`. */
 export type LogEvent = NonNullable<MessageInitShape<typeof ReadLogsResponseSchema>["event"]>;
 
-/** A workload on a node. */
+/** Identifies the log of a workload on one node. */
 export interface LogSource {
   id: string;
   nodeId: string;
-  /** Name that its lines have in responses. */
+  /** The name with which the log's lines are labeled in responses. */
   name: string;
 }
 
 /** The log of one container. Times are milliseconds since the epoch, by its node's clock. */
 export interface ListedLog extends LogSource {
   createdMs: number;
-  /** Absent while the container exists. */
+  /** When the container was removed. Absent while it exists. */
   removedMs?: number;
 }
 
@@ -49,7 +49,10 @@ export interface LogRange {
   untilMs?: bigint;
 }
 
-/** See `MissingLogs`. */
+/**
+ * A node whose logs could not be read, with the reason and the affected replicas. See the protobuf message
+ * `MissingLogs`.
+ */
 export interface Missing {
   node: string;
   reason: string;

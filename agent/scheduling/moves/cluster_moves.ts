@@ -28,20 +28,26 @@ import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { HOW_TO_UNTIE, tieText } from "../../spec/home/home_text.ts";
 
-/** Maximum wait for the first successful health check of a moved workload, milliseconds. */
+/** Maximum wait for the first successful health check of a moved workload, in milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
-/** Interval at which the published health of a moved workload is polled, milliseconds. */
+/** How often the published health of a moved workload is polled, in milliseconds. */
 const HEALTH_POLL_MS = 100;
 /**
- * Number of attempts to move a workload back, and the delay between them in milliseconds. An attempt fails if the workload is just
- * being restarted.
+ * Number of attempts to move a workload back to its old node, and the delay between them in milliseconds. An
+ * attempt fails if the workload is restarting at that moment.
  */
 const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
-/** Number of unanswered calls for its state after which the target of a move counts as failed, and not as slow. */
+/**
+ * Number of unanswered state requests after which the target node of a move counts as failed rather than
+ * slow.
+ */
 const STATE_CALLS = 5;
 /** Number of restarts after which a workload of a moved group counts as unhealthy. */
 const MAX_GROUP_RESTARTS = 3;
-/** Timeout of a call that stops a workload's instance on another node, milliseconds; longer than any grace period. */
+/**
+ * Timeout of a call that stops a workload's instance on another node, in milliseconds. It is longer than any
+ * grace period.
+ */
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
 export interface ClusterMovesOptions {
@@ -67,26 +73,26 @@ export interface Movable {
   generation: number;
   createdAtMs: number;
   restarts: number;
-  /** Same for all workloads of a group; see `groupKey`. */
+  /** Identifies the group of workloads that move together. See `groupKey`. */
   groupKey: string;
-  /** Absent unless it belongs to an application. */
+  /** The workload's application, service and slot. Absent for a standalone workload. */
   replica?: Replica;
 }
 
 /** A workload of a group that is being moved. */
 export interface Member extends Movable {
-  /** Name for messages. */
+  /** The workload's name, for messages. */
   name: string;
-  /** Ids of the members that must be healthy before it starts. */
+  /** Ids of the other group members that must be healthy before this workload starts. */
   awaitedIds: readonly string[];
 }
 
-/** A member of a group, with its complete request. */
+/** A member of a moving group, with its complete spawn request. */
 export interface Moved extends Member {
   request: VmSpawnRequest;
 }
 
-/** A node to which a workload may move. `refusal` is the reason why it accepts no workloads, if any. */
+/** A node to which a workload may move. If the node accepts no workloads, `refusal` gives the reason. */
 export interface TargetNode {
   id: string;
   name: string;
@@ -97,17 +103,26 @@ export interface TargetNode {
 export interface Target {
   id: string;
   name: string;
-  /** Whether the node has taken over the workload, with its volumes if any. The old instance has then stopped for good. */
+  /**
+   * Whether the node has taken over the workload, including any volumes. If so, the old instance has stopped
+   * permanently.
+   */
   tookOver: boolean;
 }
 
 export interface MoveOptions extends OnBehalf {
   signal: AbortSignal;
-  /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
+  /**
+   * How long a workload without a health check must run on the new node, in milliseconds. Defaults to
+   * `MIN_UPTIME_MS`.
+   */
   minUptimeMs?: number;
-  /** Called if the move is canceled while its new instance is not healthy yet. Reports whether that instance stays; by default it does not. */
+  /**
+   * Called if the move is canceled before the new instance is healthy. Returns whether to keep that instance.
+   * By default it is stopped.
+   */
   keepsNewInstance?: () => boolean;
-  /** Whether a member of a stateful set moves only while the other members are healthy. */
+  /** Whether a member of a stateful set may move only while the other members are healthy. */
   needsHealthySet?: boolean;
 }
 
@@ -120,9 +135,15 @@ export interface WatchOptions {
 
 export interface PlaceMoved extends MoveOptions {
   workload: Movable;
-  /** The other workloads of its group. The node must have room for them, and takes their volumes too. */
+  /**
+   * The other workloads in the moved workload's group. The target node must have capacity for them, and
+   * receives their volumes too.
+   */
   companions?: readonly Moved[];
-  /** Whether it belongs to a stateful set. The node then takes it over before it is healthy. */
+  /**
+   * Whether the workload belongs to a stateful set. If so, the target node takes it over without waiting for
+   * it to be healthy.
+   */
   isSetMember?: boolean;
   /** Id of the target node; undefined if any node is allowed. */
   to: string | undefined;
@@ -131,7 +152,10 @@ export interface PlaceMoved extends MoveOptions {
 
 type PutBack = MoveOptions & Pick<PlaceMoved, "workload" | "companions" | "isSetMember">;
 
-/** The operations on the cluster of which moves consist: finds and places workloads, and calls the nodes involved. */
+/**
+ * The cluster operations that moves are built from: finding and placing workloads, and calling the nodes
+ * involved.
+ */
 export class ClusterMoves {
   readonly #options: ClusterMovesOptions;
 
@@ -140,7 +164,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Locks a workload with its group, to prevent concurrent moves. `holder` describes this move; other callers receive it with their refusal.
+   * Locks a workload's group to prevent concurrent moves. `holder` describes this move, and is shown to other
+   * callers whose attempt to lock is rejected.
    */
   lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
     return this.#options.locks.take(`workload/${groupKey}`, holder);
@@ -160,8 +185,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Returns the workloads of a workload's group on its node, dependencies first; none if it has no group. Throws if one of
-   * them cannot be moved.
+   * Returns the members of a workload's group that are on the workload's node, dependencies first. Returns an
+   * empty list if it has no group. Throws if a member cannot be moved.
    */
   members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
     if (replica === undefined) return [];
@@ -224,7 +249,7 @@ export class ClusterMoves {
     return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
   }
 
-  /** Returns the workloads of a node. */
+  /** Returns the active workloads on a live node. */
   on(nodeId: string): Movable[] {
     const instances = this.#options.core.list().filter((instance) =>
       instance.nodeId === nodeId && instance.isLive
@@ -232,7 +257,7 @@ export class ClusterMoves {
     return instances.filter(({ workload }) => !hasEnded(workload)).map((instance) => this.#movable(instance));
   }
 
-  /** Returns the volumes whose data a node holds, each with the id of a workload that has it, if any. */
+  /** Returns the volumes whose data a node stores, each with the id of a workload that uses it, if any. */
   async volumesOn(nodeId: string, signal: AbortSignal): Promise<{ name: string; usedBy?: string }[]> {
     const { nodeId: selfId, manager, network } = this.#options;
     if (nodeId === selfId) return (await manager.volumes()).filter(({ path, mirror }) => path ?? mirror);
@@ -265,7 +290,7 @@ export class ClusterMoves {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
     const involved = new Set([nodeId]);
-    // The request may be bound to the old node.
+    // Clear `node`, because the request may be bound to the old node.
     const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
       id,
       generation: generation + 1,
@@ -285,7 +310,8 @@ export class ClusterMoves {
       signal,
       by,
     }).catch(async (error) => {
-      // Gossip may not have told yet that the new instance is gone, or that the workload was stopped.
+      // Fetch the states of the involved nodes. Gossip may not have reported yet that the new instance is
+      // gone, or that the workload was stopped.
       if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
       const needsSource = involved.size > 1 && requestedVolumes(request).length > 0;
       throw needsSource && !signal.aborted ? this.#blameSource(workload, error) : error;
@@ -294,7 +320,10 @@ export class ClusterMoves {
     return { id: placedOn, name: response.node, tookOver: response.tookOver };
   }
 
-  /** Replaces the error of a move's target if the source has a condition, with which it cannot hand over volumes. */
+  /**
+   * If the source node has a fault that keeps it from handing over volumes, returns an error that says so.
+   * Otherwise returns `cause`, the target's error.
+   */
   #blameSource({ id, nodeId, nodeName }: Movable, cause: unknown): unknown {
     const conditions = this.#options.core.reads.conditions(nodeId);
     if (!startsNothing(conditions)) return cause;
@@ -303,7 +332,10 @@ export class ClusterMoves {
     return refusal(id, "precondition", reason, { cause });
   }
 
-  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The `companions` that run beside it stop with it. */
+  /**
+   * Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The group
+   * members (`companions`) that run next to it are stopped too.
+   */
   async putBack(
     request: VmSpawnRequest,
     { workload: { id, nodeId: to }, companions, isSetMember, signal, by }: PutBack,
@@ -311,7 +343,8 @@ export class ClusterMoves {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
-      // Their application can start members of the group there at any time.
+      // Look up the group members on that node at each attempt, because their application can start them
+      // there at any time.
       const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
         await this.#options.placer.putBack(request, {
@@ -328,12 +361,14 @@ export class ClusterMoves {
     }
   }
 
-  /** Starts a workload on the node to which its volumes have moved with its group, unless it runs there already. */
+  /**
+   * Starts a group member on the node to which the group's volumes have moved, unless it already runs there.
+   */
   async follow(
     { id, request, generation, createdAtMs, restarts }: Moved,
     { nodeId: to, signal, by }: MoveOptions & { nodeId: string },
   ): Promise<void> {
-    // After a long wait, its application has started it.
+    // After a long wait, the application's controller may already have started the workload.
     if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
     const found = this.#options.core.find(id);
     const known = found.kind === "found"
@@ -353,15 +388,16 @@ export class ClusterMoves {
   }
 
   /**
-   * Waits until the new instances of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
-   * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
+   * Waits until the new instances of a group's workloads are healthy or, without a health check, have run for
+   * `minUptimeMs`. Returns the reason if one fails to. A few restarts are tolerated, because a workload may
+   * start before another one that it needs.
    */
   async groupHealthFailure(
     members: readonly Member[],
     { nodeId, minUptimeMs, signal }: WatchOptions,
   ): Promise<string | undefined> {
     const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
-    /** Times at which the runs were first seen, by id and generation. */
+    /** When each run of a workload was first seen, by workload id and generation. */
     const seenMs = new Map<string, number>();
     const firstRestarts = new Map<string, number>();
     for (;;) {
@@ -392,12 +428,18 @@ export class ClusterMoves {
     }
   }
 
-  /** See {@linkcode Evictions.awaitRoutes}. */
+  /**
+   * Waits until traffic is routed to the moved workloads on the node `nodeId`. See {@linkcode
+   * Evictions.awaitRoutes}.
+   */
   awaitRoutes(nodeId: string, signal: AbortSignal): Promise<void> {
     return this.#options.evictions.awaitRoutes(nodeId, signal);
   }
 
-  /** Reports whether a workload serves on the node `to`, and its old instance has ended. Asks both nodes. */
+  /**
+   * Returns whether a workload is serving on the node `to` and its old instance has stopped. Fetches the
+   * states of both nodes.
+   */
   async hasMoved(workload: Movable, to: string): Promise<boolean> {
     const { nodeId: selfId, states } = this.#options;
     const [answers] = await Promise.all([
@@ -409,7 +451,7 @@ export class ClusterMoves {
       this.generation(workload) === undefined;
   }
 
-  /** Reports whether a node answers, and has an instance of one of these workloads. */
+  /** Returns whether a node responds and has an instance of one of these workloads. */
   async hasAny(nodeId: string, workloads: readonly Movable[]): Promise<boolean> {
     let answers = nodeId === this.#options.nodeId;
     for (let call = 0; !answers && call < STATE_CALLS; call++) {
@@ -418,7 +460,10 @@ export class ClusterMoves {
     return answers && workloads.some(({ id }) => this.generation({ id, nodeId }) !== undefined);
   }
 
-  /** Waits until a new instance receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
+  /**
+   * Waits until a new instance is ready to receive requests. Returns the reason if it becomes unhealthy or
+   * exits first, otherwise undefined.
+   */
   async healthFailure(
     id: string,
     { nodeId, minUptimeMs, signal }: WatchOptions,
@@ -442,8 +487,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Watches a new instance for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
-   * otherwise undefined.
+   * Watches a new instance without a health check for `minUptimeMs`. Returns the reason if its process exits
+   * during that time, otherwise undefined.
    */
   async crash(
     { id, restarts }: Movable,
@@ -455,7 +500,8 @@ export class ClusterMoves {
       const { workload, isLive } = this.#instance(id, nodeId) ?? {};
       if (workload !== undefined) {
         if (!isLive) return "the node is unreachable";
-        // A health check has passed before the volumes were handed over.
+        // A workload with a health check needs no watching, because the check passed before the volumes were
+        // handed over.
         if (workload.health !== "" || workload.status === "completed") return undefined;
         const hasExited = workload.status === "backing-off" || workload.status === "failed";
         if (hasExited || workload.restarts > restarts) return endOf(workload);
@@ -476,8 +522,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Stops a node's instance of a workload, as {@linkcode Evictions.evict} does there. Returns whether the workload itself was
-   * stopped permanently in the meantime.
+   * Stops a workload's instance on one node, by calling {@linkcode Evictions.evict} there. Returns whether
+   * the workload itself was stopped permanently in the meantime.
    */
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,
@@ -507,7 +553,7 @@ export class ClusterMoves {
     if (nodeId === selfId) await local.setCordoned(cordoned);
     else {
       await network.peer(nodeId).cordon({ cordoned }, { headers: onBehalfOf(by) });
-      // A drain must know the workloads that have just started there.
+      // Fetch the node's state, because a drain must know about the workloads that have just started there.
       await states.catchUp(nodeId);
     }
   }
@@ -533,7 +579,7 @@ function companionsOf(companions: readonly Moved[] = []): Companion[] {
   return companions.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
 }
 
-/** Returns why the process of an instance has ended. */
+/** Returns why an instance's process has exited. */
 function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
   return reason || exitReason ||
     (exitCode === undefined ? `it is ${status}` : `it stopped with exit code ${exitCode}`);

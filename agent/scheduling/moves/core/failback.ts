@@ -1,36 +1,46 @@
 /**
- * When a group of replicas and volumes returns to the home of its application. See docs/explanations/failover.md.
+ * Decides when a group of replicas and volumes fails back to its application's home node. See
+ * docs/explanations/failover.md.
  *
  * @module
  */
 import type { HomeGroup } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 
-/** Longest wait for a return, and the time at home after which failures are forgotten; milliseconds. */
+/**
+ * One day in milliseconds. It is both the longest wait before a failback, and how long a group must stay on
+ * its home node for earlier failures to be forgotten.
+ */
 export const DAY_MS = 86_400_000;
-/** First delay after a failed move to a new home, milliseconds. */
+/** Initial retry delay after a failed move to a new home node, in milliseconds. */
 export const RETRY_MS = 10_000;
-/** A machine with more planned shutdowns than this in {@linkcode SHUTDOWN_WINDOW_MS} is flapping, as when it overheats. */
+/**
+ * A machine with more planned shutdowns than this within {@linkcode SHUTDOWN_WINDOW_MS} counts as flapping,
+ * for example because it overheats.
+ */
 export const MAX_PLANNED_SHUTDOWNS = 3;
 export const SHUTDOWN_WINDOW_MS = 3_600_000;
 
-/** What the home sees of a group. */
+/** The state of a group of replicas and volumes, as observed by its home node. */
 export interface Whereabouts {
   isHome: boolean;
-  /** Whether an operator has moved it away. */
+  /** Whether an operator has moved the group off its home node. */
   isMovedAway: boolean;
   isCordoned: boolean;
-  /** Whether a planned shutdown of the home node has sent it away. */
+  /** Whether the group left because of a planned shutdown of the home node. */
   isPlanned: boolean;
-  /** Whether the home has no condition, and reaches the holder. */
+  /** Whether the home node has no fault, and can reach the primary of the group's volumes. */
   isWell: boolean;
-  /** Whether the home has copies in sync of those volumes that are mirrored. */
+  /** Whether the home node has in-sync copies of all the group's mirrored volumes. */
   isInSync: boolean;
-  /** Whether it has neither a covered folder nor a replica that a move may restart. */
+  /** Whether the group has nothing to move: no managed directory, and no replica that a move may restart. */
   isIdle: boolean;
 }
 
-/** Returns what the home remembers of a group after it has seen this. `nowMs` is in milliseconds since the epoch. */
+/**
+ * Returns the home node's record of a group, updated with the observation `seen`. `nowMs` is in milliseconds
+ * since the epoch.
+ */
 export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): HomeGroup {
   if (!seen.isHome) {
     const isIntended = seen.isMovedAway || seen.isCordoned || seen.isPlanned;
@@ -43,35 +53,50 @@ export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): Ho
   return { ...group, isAway: false, arrivedAtMs, failures, failure: "" };
 }
 
-/** Returns what must be true before the wait of a group that is away begins; undefined if nothing. */
+/**
+ * Returns the condition that a group is waiting for before its failback delay can begin, or undefined if
+ * there is none.
+ */
 export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: Whereabouts): string | undefined {
   if (seen.isMovedAway) return "it is moved back";
   if (seen.isCordoned) return "the home node is no longer cordoned";
   if (!seen.isWell) return "both nodes are healthy";
   if (seen.isIdle) return "it runs, with a restart policy";
-  // The move to a new home makes its copies, or says why it cannot.
+  // Do not wait for copies on a new home node. The move itself creates them, or reports why it cannot.
   if (!seen.isInSync && arrivedAtMs > 0) return "the home node's copy is in sync";
 }
 
-/** Returns the time for which nothing may be awaited before a group returns; `firstMs` after one failure. In milliseconds. */
+/**
+ * Returns how long all conditions for a failback must hold before the group moves, in milliseconds. The delay
+ * is `firstMs` after one failure, and grows with further failures.
+ */
 export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): number {
   const isNewHome = arrivedAtMs === 0;
   if (isNewHome && failures === 0) return 0;
   return backoffMs(Math.max(0, failures - 1), { firstMs: isNewHome ? RETRY_MS : firstMs, maxMs: DAY_MS });
 }
 
-/** Returns a group after a move that has failed. `before` is the group before that move, which may have brought it home for a moment. */
+/**
+ * Returns a group's record after a failed failback. `before` is the record from before that move, which may
+ * have brought the group home briefly.
+ */
 export function afterFailedMove(before: HomeGroup, failure: string): HomeGroup {
   return { ...before, failures: before.failures + 1, failure };
 }
 
-/** Returns the times of the shutdowns that count toward flapping, including one at `nowMs`. All are milliseconds since the epoch. */
+/**
+ * Returns the times of the shutdowns that count towards flapping, including a new one at `nowMs`. All times
+ * are in milliseconds since the epoch.
+ */
 export function recentShutdowns(earlierMs: readonly number[], nowMs: number): number[] {
   const recent = earlierMs.filter((ms) => Math.abs(nowMs - ms) < SHUTDOWN_WINDOW_MS);
   return [...recent.slice(-MAX_PLANNED_SHUTDOWNS), nowMs];
 }
 
-/** Reports whether the last of the {@linkcode recentShutdowns} counts as a failure, although it was orderly. */
+/**
+ * Returns whether a node shuts down so often that the latest of its {@linkcode recentShutdowns} counts as a
+ * failure, although it was orderly.
+ */
 export function shutsDownTooOften(recentMs: readonly number[]): boolean {
   return recentMs.length > MAX_PLANNED_SHUTDOWNS;
 }

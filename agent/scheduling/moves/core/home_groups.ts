@@ -10,20 +10,23 @@ export interface GroupLookup extends ServiceGroups {
   groupWith(application: string, volume: string): ServiceGroup | undefined;
 }
 
-/** Finds what returns to a home together. */
+/** Finds the groups of replicas and volumes that fail back to a home node together. */
 export class HomeGroups {
   readonly #apps: GroupLookup;
   readonly #volumes: ReadonlySet<string>;
   readonly #bySlot: ReadonlyMap<string | undefined, string[]>;
 
-  /** `volumes` are the names of all that exist. */
+  /** `volumes` lists the names of all existing volumes. */
   constructor(apps: GroupLookup, volumes: Iterable<string>) {
     this.#apps = apps;
     this.#volumes = new Set(volumes);
     this.#bySlot = Map.groupBy(this.#volumes, slotOfVolume);
   }
 
-  /** Returns the present groups of a home, with what it remembers of them. `nowMs` is in milliseconds since the epoch. */
+  /**
+   * Returns the current groups of a home node, merged with the stored state of each. `nowMs` is in
+   * milliseconds since the epoch.
+   */
   of(home: Home, nowMs: number): HomeGroup[] {
     const { application } = home;
     const groups = this.#covered(home);
@@ -34,7 +37,8 @@ export class HomeGroups {
         if (grouped.has(own)) continue;
         const name = `${service}.${slot}`;
         const present = this.#apps.groupOf({ application, service, slotId: own });
-        // Only covered folders are in a hurry to get to a new home.
+        // Treat a new group as having arrived already. Only groups with managed directories must move to a
+        // new home node at once.
         const known = home.groups.find((each) => each.name === name) ??
           create(HomeGroupSchema, { name, arrivedAtMs: nowMs });
         groups.push({ ...known, slotIds: present.slotIds, volumes: this.#volumesOf(present) });
@@ -44,7 +48,10 @@ export class HomeGroups {
     return groups;
   }
 
-  /** Volumes that no service has any more stay in their last group, as the next `up` needs. */
+  /**
+   * Returns the groups that contain a managed directory. Volumes that no service uses any more stay in their
+   * last group, because the next `up` needs them together.
+   */
   #covered(home: Home): HomeGroup[] {
     const groups: HomeGroup[] = [];
     for (const { volume } of home.folders) {

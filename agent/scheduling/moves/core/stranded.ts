@@ -1,41 +1,54 @@
 /**
- * What becomes of a stranded workload: one that was stopped for a move which has ended halfway, after its mirrored volumes had gone to
- * the other node. The old node may be the only one that has its configuration. See docs/explanations/applications.md.
+ * Decides how to recover a stranded workload: one that was stopped for a move that was interrupted after the
+ * mirrored volumes had gone to the other node. The old node may be the only one that has the workload's
+ * configuration. See docs/explanations/applications.md.
  *
  * @module
  */
 
-/** Time for which the holder may fail to start the workload before the old node takes the volumes back, milliseconds. */
+/**
+ * How long the volumes' new primary may take to start a stranded workload before the old node takes the
+ * volumes back, in milliseconds.
+ */
 export const TAKE_BACK_MS = 10_000;
 
-/** What the old node knows. */
+/** What the old node knows about a workload that an interrupted move has stranded. */
 export interface Stranding {
   /**
-   * `answers`: it has just sent its state. `silent`: it has not, but counts as live. `failed`: it has just become unreachable, during the
-   * move. `down`: it is unreachable, perhaps only because the old node has just started.
+   * The state of the volumes' new primary:
+   * - `answers`: it has just sent its state
+   * - `silent`: it has not responded, but counts as live
+   * - `failed`: it became unreachable during the move
+   * - `down`: it is unreachable, perhaps only because the old node has just started
    */
   holder: "answers" | "silent" | "failed" | "down";
-  /** The holder's instance, by its latest known state. */
+  /** The state of the workload's instance on the new primary, according to that node's latest known state. */
   successor: "none" | "starting" | "started";
-  /** The other workloads there that are of its group or mount its volumes. They count as starting until their first health check has a result. */
+  /**
+   * The state of the other workloads on the new primary that are in the same group or mount the same volumes.
+   * They count as starting until their first health check has a result.
+   */
   group: "none" | "starting" | "started";
-  /** Whether the old node has copies in sync, and does not shut down. */
+  /** Whether the old node has in-sync copies of the volumes, and is not shutting down. */
   canTakeBack: boolean;
-  /** Time for which the workload has been stranded without a start in progress, milliseconds. */
+  /** How long the workload has been stranded with no start in progress, in milliseconds. */
   strandedMs: number;
 }
 
-/** `fail-over`: start it on a third node with copies in sync. */
+/** The next step for a stranded workload. `fail-over` starts it on a third node that has in-sync copies. */
 export type Rescue = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
 
-/** Returns the old node's next step. It removes its instance only once another one has started. */
+/**
+ * Returns the old node's next step for a stranded workload. The old node removes its instance only after
+ * another instance has started.
+ */
 export function nextRescue({ holder, successor, group, canTakeBack, strandedMs }: Stranding): Rescue {
   if (holder === "silent") return "wait";
-  // From then on, the holder's failure is an ordinary one.
+  // Once the new instance has started, a failure of its node is handled by the ordinary failover.
   if (successor === "started") return "remove";
   const wayBack = canTakeBack ? "take-back" : "fail-over";
   if (holder === "failed") return wayBack;
-  // The group fails over without it, and its application then starts it.
+  // The rest of the group fails over without this workload, and the application's controller then starts it.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
   if (holder === "down") return isLate ? wayBack : "wait";
