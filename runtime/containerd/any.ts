@@ -19,7 +19,7 @@ export function anyJson(typeUrl: string, value: unknown): Any {
 export function specJson(value: unknown): string {
   const text = JSON.stringify(value);
   if (!text?.includes(String(UNLIMITED))) return text;
-  // Missing in TypeScript's types.
+  // `JSON.rawJSON` is missing from TypeScript's type definitions.
   const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
   const exact = rawJSON("18446744073709551615");
   return JSON.stringify(value, (_key, each) => each === UNLIMITED ? exact : each);

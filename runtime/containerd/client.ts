@@ -18,7 +18,7 @@ import { type Http2Call, Http2Link, requestOver } from "../http2_link.ts";
 import { mapError } from "../lib/streams.ts";
 import { describeCall, type FailedCall, runtimeErrorFromConnect } from "./errors.ts";
 
-/** Default deadline of a unary call, milliseconds. */
+/** Default deadline of a unary call, in milliseconds. */
 export const DEFAULT_CALL_TIMEOUT_MS = 30_000;
 
 /**

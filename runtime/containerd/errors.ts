@@ -106,7 +106,7 @@ const CODES: Partial<Record<Code, RuntimeErrorCode>> = {
 function codeOf(failure: ConnectError): RuntimeErrorCode {
   // containerd reports the kernel's ENOSPC as an unknown error.
   if (/no space left on device|disk quota exceeded/.test(failure.rawMessage)) return "exhausted";
-  // The shim died during the call; containerd's state is updated shortly after.
+  // The shim died during the call. containerd notices that shortly afterwards, so the caller can retry.
   if (/ttrpc: (closed|client shutting down)/.test(failure.rawMessage)) return "unavailable";
   return CODES[failure.code] ?? "failed";
 }
@@ -119,7 +119,7 @@ function codeOf(failure: ConnectError): RuntimeErrorCode {
 function isConnectionLoss(failure: ConnectError): boolean {
   if (failure.code === Code.Unavailable || failure.code === Code.Canceled) return true;
   if (/^http\/2 (stream|connection) closed/.test(failure.rawMessage)) return true;
-  // A truncated response; containerd always sends a status.
+  // containerd always sends a status, so a missing status means that the response was cut off.
   if (failure.rawMessage === "protocol error: missing status") return true;
   for (let cause = failure.cause; cause instanceof Error; cause = cause.cause) {
     const code = (cause as { code?: unknown }).code;

@@ -27,15 +27,16 @@ export type TaskEvent =
   /** The task no longer exists, e.g. after its shim died. */
   | { type: "delete"; containerId: string };
 
-/** Exponential backoff between attempts to subscribe, milliseconds. */
+/** Exponential backoff between attempts to subscribe to events, in milliseconds. */
 const RETRY_BACKOFF = { firstMs: 20, maxMs: 1_000 };
 
 /** Codes of retryable errors: containerd is unreachable, so the client subscribes again. */
 const RETRIED: ReadonlySet<RuntimeErrorCode> = new Set(["unavailable", "timeout"]);
 
 /**
- * Exponential backoff between the marker events of {@linkcode taskEvents}, milliseconds. The first marker usually arrives just before
- * the subscription, and is lost.
+ * Exponential backoff between the marker events that {@linkcode taskEvents} publishes to detect an active
+ * subscription, in milliseconds. The first marker usually arrives just before the subscription is active, and
+ * is lost.
  */
 const MARKER_BACKOFF = { firstMs: 2, maxMs: 50 };
 

@@ -1,7 +1,7 @@
 /**
- * containerd: a typed gRPC client (`client.ts`), its errors and retries, and the stream of task events (`events.ts`).
- * {@linkcode ContainerdSupervisor} finds a running containerd, or starts a private one (`private_containerd.ts`).
- * It restarts a private one whenever that exits.
+ * Access to containerd: a typed gRPC client (`client.ts`), error conversion and retries, and the stream of
+ * task events (`events.ts`). {@linkcode ContainerdSupervisor} finds a running containerd, or starts a private
+ * instance (`private_containerd.ts`) and restarts that instance whenever it exits.
  */
 
 import { sleep } from "../lib/async.ts";
@@ -31,9 +31,12 @@ export interface ContainerdSupervisorOptions {
    * process.
    */
   path?: string;
-  /** Name of a top-level cgroup for the private containerd and its shims; by default they stay in that of this process. */
+  /**
+   * Name of a top-level cgroup for the private containerd and its shims. By default they stay in this
+   * process's cgroup.
+   */
   cgroup?: string;
-  /** Timeout of a start, milliseconds; {@linkcode START_TIMEOUT_MS} by default. */
+  /** How long to wait for containerd to start, in milliseconds; {@linkcode START_TIMEOUT_MS} by default. */
   startTimeoutMs?: number;
 }
 
@@ -50,21 +53,22 @@ export interface ContainerdInfo {
 }
 
 /**
- * Default timeout for the start of containerd, milliseconds. Long, because the next attempt would be as slow: with less than 1 % of a
- * core it needs more than 30 s. The exit of a private containerd is noticed at once.
+ * Default timeout for containerd to start, in milliseconds. The timeout is long because a second attempt
+ * would be just as slow: with less than 1% of a core, containerd needs more than 30 s. If a private
+ * containerd exits instead, that is noticed at once.
  */
 export const START_TIMEOUT_MS = 120_000;
 
 /** Oldest supported release of containerd: major and minor version. */
 const MIN_VERSION = [1, 6] as const;
 
-/** Exponential backoff between restarts of a private containerd, milliseconds. */
+/** Exponential backoff between restarts of a private containerd, in milliseconds. */
 const RESTART_BACKOFF = { firstMs: 50, maxMs: 30_000 };
 
-/** Uptime of a private containerd after which the restart backoff is reset, milliseconds. */
+/** Uptime of a private containerd after which the restart backoff is reset, in milliseconds. */
 const STEADY_MS = 60_000;
 
-/** Interval for checking the size of containerd's log, milliseconds. */
+/** How often to check the size of containerd's log, in milliseconds. */
 const LOG_CHECK_MS = 60_000;
 
 const SNAPSHOTTER_TYPE = "io.containerd.snapshotter.v1";
@@ -80,7 +84,10 @@ export class ContainerdSupervisor implements AsyncDisposable {
   readonly #stopped = new AbortController();
   readonly #private: PrivateContainerd;
   readonly #privateSocket: string;
-  /** File with the socket of another program's containerd that has this node's containers. */
+  /**
+   * Path of a file that records the socket of an external containerd, if this node's containers are in that
+   * containerd.
+   */
   readonly #externalFile: string;
   #process?: ContainerdProcess;
   #supervising?: Promise<void>;
@@ -115,7 +122,10 @@ export class ContainerdSupervisor implements AsyncDisposable {
     return this.#process?.hasEnded ? undefined : this.#process?.pid;
   }
 
-  /** Kills the private containerd because it hangs, so that it is started again. Spares one whose start has time left. */
+  /**
+   * Kills a hung private containerd, so that the supervisor restarts it. Does nothing while a restart is
+   * still in progress.
+   */
   kill(): void {
     const { pid } = this;
     if (pid === undefined || this.#isRestarting) return;
@@ -157,8 +167,8 @@ export class ContainerdSupervisor implements AsyncDisposable {
   }
 
   /**
-   * Reports whether another program's containerd serves the socket. If an earlier agent used that containerd, waits until it
-   * responds, because it has this node's containers. Throws `timeout` if it does not.
+   * Reports whether an external containerd serves the socket. If an earlier agent used that containerd, then
+   * this node's containers are there, so this waits for a response, and throws `timeout` if none comes.
    */
   async #isExternal(client: ContainerdClient, signal: AbortSignal): Promise<boolean> {
     if (await readIfThere(this.#externalFile) !== client.socket) {
@@ -193,7 +203,9 @@ export class ContainerdSupervisor implements AsyncDisposable {
     return process;
   }
 
-  /** Restarts the private containerd whenever it ends, and limits the size of its log, until disposal. */
+  /**
+   * Restarts the private containerd whenever it exits, and limits the size of its log. Runs until disposal.
+   */
   async #supervise(first: ContainerdProcess): Promise<void> {
     const { log } = this.#options;
     const bounding = setInterval(() => {

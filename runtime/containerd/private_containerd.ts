@@ -18,27 +18,32 @@ export interface PrivateContainerdOptions {
 
 const CONFIG_FLAG = "--config";
 
-/** Growth of containerd's heap at which it collects garbage. Go's default is 100. */
+/**
+ * Value of GOGC for containerd: the heap growth, in percent, that triggers a garbage collection. Go's default
+ * is 100.
+ */
 const HEAP_GROWTH_PERCENT = "25";
 
-/** Time between SIGTERM and SIGKILL when containerd is stopped, milliseconds. */
+/** Time between SIGTERM and SIGKILL when containerd is stopped, in milliseconds. */
 const STOP_GRACE_MS = 10_000;
 
-/** Interval for checking whether the containerd of an earlier agent still runs, milliseconds. */
+/**
+ * How often to check whether a containerd that an earlier agent started is still running, in milliseconds.
+ */
 const LIVENESS_INTERVAL_MS = 200;
 
-/** Length of the log excerpt in the error of a failed start, characters. */
+/** How much of containerd's log to include in the error of a failed start, in characters. */
 const LOG_TAIL_BYTES = 2_000;
 
-/** Size above which containerd's log is rotated, bytes. */
+/** Size above which containerd's log is rotated, in bytes. */
 export const MAX_LOG_BYTES = 8 << 20;
 
 /** A containerd process, started by this agent or an earlier one. */
 export interface ContainerdProcess {
   readonly pid: number;
-  /** Resolves when the process has ended. */
+  /** Resolves when the process has exited. */
   readonly ended: Promise<void>;
-  /** Whether the process has ended; its pid may then be reused. */
+  /** Whether the process has exited. The pid may then be reused by another process. */
   readonly hasEnded: boolean;
 }
 
@@ -64,7 +69,7 @@ export class PrivateContainerd {
   async running(): Promise<ContainerdProcess | undefined> {
     const noted = Number(await readIfThere(this.#pidFile));
     if (this.#isOurs(noted)) return containerdProcess(noted, this.#endOf(noted));
-    if (await readIfThere(this.#configFile) === undefined) return undefined; // No agent has started one yet.
+    if (await readIfThere(this.#configFile) === undefined) return undefined; // No agent has started a private containerd yet.
     // The earlier agent may have been killed before it wrote the pid file.
     for (const pid of readdirSync("/proc").map(Number)) {
       if (!this.#isOurs(pid)) continue;
@@ -105,7 +110,7 @@ export class PrivateContainerd {
   }
 
   /**
-   * Sends SIGTERM, and SIGKILL after a grace period. Resolves once the process has ended. Shims and
+   * Sends SIGTERM, and SIGKILL after a grace period. Resolves once containerd has exited. Shims and
    * containers keep running.
    */
   async stop(running: ContainerdProcess): Promise<void> {
@@ -167,13 +172,13 @@ export class PrivateContainerd {
 
   async #note(pid: number): Promise<void> {
     await overwriteFile(this.#pidFile, String(pid)).catch((error) => {
-      if (!isDiskFull(error)) throw error; // `running` finds the process without the file
+      if (!isDiskFull(error)) throw error; // without a pid file, `running()` finds the process by scanning /proc
     });
   }
 
   /**
-   * Reports whether the pid belongs to a running containerd with this configuration file. Synchronous, because each start calls it for
-   * all processes.
+   * Reports whether the pid belongs to a running containerd that uses this instance's configuration file.
+   * Synchronous for speed, because the agent may call it for every process on the machine at startup.
    */
   #isOurs(pid: number): boolean {
     if (!(pid > 1)) return false;
@@ -192,7 +197,8 @@ export class PrivateContainerd {
       try {
         if (!this.#isOurs(pid)) return;
       } catch {
-        // A failed read, for example because of too many open files, does not mean that the process has ended.
+        // Keep polling. A failed read, for example because of too many open files, does not mean that the
+        // process has exited.
       }
       await sleepUnref(LIVENESS_INTERVAL_MS);
     }
@@ -228,7 +234,7 @@ function isAbsent(error: unknown): boolean {
     /ESRCH|os error 3\b/.test(reasonOf(error));
 }
 
-/** Maximum length of a unix socket path on Linux, bytes (`sun_path` without its NUL). */
+/** Maximum length of a unix socket path on Linux, in bytes (`sun_path` without the NUL). */
 const MAX_SOCKET_PATH_BYTES = 107;
 
 /** Paths of a private containerd, which the agent runs for itself. */

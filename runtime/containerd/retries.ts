@@ -5,15 +5,15 @@ import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import type { ContainerdClient } from "./client.ts";
 
-/** Default time limit for retries while containerd is unreachable, milliseconds. */
+/** Default time limit for retries while containerd is unreachable, in milliseconds. */
 const CONTAINERD_ABSENCE_MS = 30_000;
 
-/** Exponential backoff between attempts while containerd is unreachable, milliseconds. */
+/** Exponential backoff between attempts while containerd is unreachable, in milliseconds. */
 const RETRY_BACKOFF = { firstMs: 20, maxMs: 500 };
 
 export interface UntilDoneOptions {
   signal?: AbortSignal;
-  /** Time limit for retries, milliseconds; {@linkcode CONTAINERD_ABSENCE_MS} by default. */
+  /** Time limit for retries, in milliseconds; {@linkcode CONTAINERD_ABSENCE_MS} by default. */
   absenceMs?: number;
 }
 

@@ -61,7 +61,8 @@ const FUNCTIONS = {
   unlinkat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
   waitpid: { parameters: ["i32", "pointer", "i32"], result: "i32" },
   write: { parameters: ["i32", "buffer", "usize"], result: "isize" },
-  // A variadic function needs one entry for each list of arguments. Those of `syscall` begin with the number of the call.
+  // A variadic C function needs one entry for each list of argument types. The first argument of `syscall` is
+  // the system call number.
   ioctlWithNumber: { name: "ioctl", parameters: ["i32", "u64", "u64"], result: "i32" },
   syscallOfMounts: {
     name: "syscall",
@@ -76,20 +77,29 @@ const FUNCTIONS = {
   },
 } as const;
 
-/** Functions that are not called, but passed to others. */
+/**
+ * C functions that are never called directly. Only their addresses are needed, to pass them to other
+ * functions.
+ */
 const ADDRESSES = { sleep: { type: "pointer" } } as const;
 
 type Nonblocking<T> = { [Name in keyof T]: T[Name] & { nonblocking: true } };
 
-/** Calls on this thread. Each access throws like {@linkcode openCLibrary}. */
+/** Synchronous bindings to the C library. Accessing a function can throw like {@linkcode openCLibrary}. */
 export const libc = bindOnUse({ ...FUNCTIONS, ...ADDRESSES });
 
-/** The same calls on another thread, for those that can block. They return promises, and their error numbers cannot be read. */
+/**
+ * Asynchronous bindings to the C library, for calls that can block. They run on another thread and return
+ * promises, so their errno cannot be read.
+ */
 export const libcAsync = bindOnUse(Object.fromEntries(
   Object.entries(FUNCTIONS).map(([name, signature]) => [name, { ...signature, nonblocking: true }]),
 ) as Nonblocking<typeof FUNCTIONS>);
 
-/** This thread's errno. It is found before the first call, because looking for it could change it. */
+/**
+ * Pointer to this thread's errno. It is looked up before the first C call, because the lookup itself could
+ * change errno.
+ */
 let errno: Deno.UnsafePointerView | undefined;
 
 /** Returns the error number (errno) of this thread's last failed call. Read it before anything else is done. */
@@ -98,8 +108,9 @@ export function lastErrno(): number {
 }
 
 /**
- * Returns an object that binds each symbol at its first use, and keeps it as long as the thread runs. Deno compiles code for each function
- * that `dlopen` returns and never releases it, so binding all at once would slow each start, and binding one again would leak.
+ * Returns an object that binds each C symbol on first use, and keeps the binding for the life of the thread.
+ * Deno compiles code for each function that `dlopen` returns and never frees that code. Binding all symbols
+ * at once would therefore slow down startup, and binding a symbol twice would leak memory.
  */
 function bindOnUse<const S extends Deno.ForeignLibraryInterface>(
   symbols: S,
@@ -141,7 +152,10 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
   });
 }
 
-/** Encodes a path as a C string. Throws RuntimeError `invalid` if it contains NUL, at which C would cut it off. */
+/**
+ * Encodes a path as a C string. Throws RuntimeError `invalid` if the path contains NUL, because C would
+ * truncate it there.
+ */
 export function cString(text: string): Uint8Array<ArrayBuffer> {
   if (text.includes("\0")) {
     throw new RuntimeError("invalid", `Cannot use path "${text}": it has a NUL character`);

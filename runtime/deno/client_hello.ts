@@ -5,17 +5,23 @@
  * @module
  */
 
-/** Content type of a record, type of a handshake message, and type of an extension. */
+/**
+ * TLS constants: the record content type "handshake", the handshake message type "ClientHello", and the
+ * extension type "server_name".
+ */
 const HANDSHAKE = 22, CLIENT_HELLO = 1, SERVER_NAME = 0;
 const RECORD_HEAD_BYTES = 5, MESSAGE_HEAD_BYTES = 4;
-/** Size of the version and the random number at the start of a ClientHello, bytes. */
+/** Size of the version and the random number at the start of a ClientHello, in bytes. */
 const FIXED_BYTES = 34;
-/** Maximum size of a ClientHello, bytes; a larger one is refused. That of a browser has about 2,000. */
+/**
+ * Maximum size of a ClientHello in bytes; a larger one is rejected. A browser's ClientHello has about 2,000
+ * bytes.
+ */
 export const MAX_HELLO_BYTES = 16 * 1024;
-/** Maximum number of records of a ClientHello; one with more is refused. */
+/** Maximum number of TLS records that a ClientHello may span; one with more is rejected. */
 export const MAX_HELLO_RECORDS = 64;
 
-/** The client's first bytes are not a TLS handshake. */
+/** Thrown if the client's first bytes are not a TLS handshake. */
 export class NotTlsError extends Deno.errors.InvalidData {}
 
 export interface ClientHello {
@@ -53,12 +59,13 @@ function serverNameOf(bytes: Uint8Array): string {
   }
   const hello = message.vector(3);
   hello.take(FIXED_BYTES);
-  for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // session, cipher suites, compression methods
+  for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // skips the session id, cipher suites and compression methods
   for (const extensions = hello.vector(2); extensions.rest.length > 0;) {
     const type = extensions.number(2);
     const data = extensions.vector(2);
     if (type !== SERVER_NAME) continue;
-    // RFC 6066 §3 has only one type of name, and allows one name of it.
+    // Only the first name is read, because RFC 6066 §3 defines a single name type and allows one name per
+    // type.
     const names = data.vector(2);
     names.take(1);
     return new TextDecoder().decode(names.vector(2).rest);
@@ -66,7 +73,10 @@ function serverNameOf(bytes: Uint8Array): string {
   return "";
 }
 
-/** Consumes the fields of a TLS structure. Throws `Deno.errors.InvalidData` if one exceeds it. */
+/**
+ * Reads the fields of a TLS structure in order. Throws `Deno.errors.InvalidData` if a field extends past the
+ * end of the structure.
+ */
 class Fields {
   constructor(public rest: Uint8Array) {}
 
@@ -81,7 +91,7 @@ class Fields {
     return numberOf(this.take(bytes));
   }
 
-  /** Returns a field that is preceded by its length, which has `lengthBytes` bytes. */
+  /** Reads a length-prefixed field. `lengthBytes` is the size of the length prefix. */
   vector(lengthBytes: number): Fields {
     return new Fields(this.take(this.number(lengthBytes)));
   }

@@ -14,7 +14,8 @@ export function runCompiled<Exports>(
   codeFile: URL,
 ): { exports: Exports; storeCode?: () => Promise<void> } {
   const cachedData = readIfExists(codeFile);
-  // Only the base name, because V8 stores it in the code cache: with the directory, builds would not be reproducible.
+  // Use only the base name, because V8 stores the name in the code cache, and a directory would make builds
+  // irreproducible.
   const filename = basename(sourceFile.pathname);
   const script = new Script(Deno.readTextFileSync(sourceFile), { filename, cachedData });
   const module = { exports: {} as Exports };

@@ -1,13 +1,13 @@
 import type { Socket } from "node:net";
 import { nodeModule } from "./modules.ts";
 
-/** The part of a TCP connection that both Deno's own and a {@linkcode BoundConn} have. */
+/** The methods of a TCP connection that `Deno.TcpConn` and {@linkcode BoundConn} have in common. */
 export type TcpStream = Pick<
   Deno.TcpConn,
   "read" | "write" | "closeWrite" | "close" | "setNoDelay" | "setKeepAlive"
 >;
 
-/** Deno's classes for the error codes of Node. */
+/** Maps Node's error codes to Deno's error classes. */
 const ERRORS: Readonly<Record<string, new (message: string) => Error>> = {
   ECONNREFUSED: Deno.errors.ConnectionRefused,
   ECONNRESET: Deno.errors.ConnectionReset,
@@ -38,7 +38,7 @@ export async function connectFrom(
   }
 }
 
-/** A socket of Node with the methods of Deno's connections. At most one read may be pending. */
+/** Wraps a Node socket in the interface of Deno's connections. At most one read may be pending. */
 export class BoundConn implements TcpStream {
   /** Received bytes that did not fit the buffer of the last read. */
   #rest: Uint8Array | null = null;
@@ -80,7 +80,7 @@ export class BoundConn implements TcpStream {
     this.socket.destroy();
   }
 
-  /** Closes the connection with a reset (RST), unless it has already sent its end. */
+  /** Closes the connection with a reset (RST). If the write side is already shut down, closes it normally. */
   reset(): void {
     if (this.socket.writable) this.socket.resetAndDestroy();
     else this.close();

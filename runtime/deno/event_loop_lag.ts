@@ -1,6 +1,9 @@
 import { everyTick } from "../lib/ticks.ts";
 
-/** Interval between samples, milliseconds. Each one wakes the thread, so 50 per second would take most of an idle agent's CPU time. */
+/**
+ * Interval between samples of the event loop's lag, in milliseconds. Each sample wakes the thread, so 50 per
+ * second would take most of an idle agent's CPU time.
+ */
 const SAMPLE_MS = 500;
 /** Maximum number of kept samples; the oldest is dropped for a new one. */
 export const MAX_LAG_SAMPLES = 1_200;
@@ -15,7 +18,7 @@ export class EventLoopLag implements Disposable {
   readonly #ticks = everyTick(SAMPLE_MS, (lagMs) => this.record(lagMs));
   readonly #lagsMs: number[] = [];
 
-  /** Records the delay of the timer. */
+  /** Records one sample: how late the timer fired, in milliseconds. */
   record(lagMs: number): void {
     if (this.#lagsMs.push(lagMs) > MAX_LAG_SAMPLES) this.#lagsMs.shift();
   }

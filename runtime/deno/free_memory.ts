@@ -2,13 +2,14 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { libc } from "./c_library.ts";
 
-/** Interval at which unused memory is returned, milliseconds. */
+/** How often unused memory is returned to the operating system, in milliseconds. */
 const TRIM_INTERVAL_MS = 30_000;
 
 /**
- * Collects the garbage of this thread, and returns unused heap memory to the operating system (`malloc_trim`). After startup, this
- * frees what Deno used to load the program. Until disposal it returns memory periodically, because glibc keeps what a burst of work has
- * used. Throws RuntimeError like {@linkcode libc}.
+ * Runs a garbage collection on this thread, and returns unused heap memory to the operating system
+ * (`malloc_trim`). After startup, this frees the memory that Deno used to load the program. Trimming then
+ * repeats periodically until disposal, because glibc keeps the memory that a burst of work has used. Throws
+ * RuntimeError like {@linkcode libc}.
  */
 export function returnFreeMemory(): Disposable {
   collectGarbage();
@@ -28,7 +29,7 @@ export function collectGarbage(): void {
   try {
     runInNewContext("gc")();
   } finally {
-    // V8 ignores compiled code that was stored with other flags.
+    // Restore the flag, because V8 ignores a code cache that was created with different flags.
     setFlagsFromString("--no-expose-gc");
   }
 }

@@ -16,8 +16,9 @@ interface NativeSession {
 const NOTHING = new Uint8Array(0);
 
 /**
- * Defers calls that event listeners make while their session receives or sends, for all sessions with this prototype. A session that a
- * listener ends is destroyed once all its frames are sent.
+ * Patches the prototype of native HTTP/2 sessions to defer the calls that event listeners make while the
+ * session is receiving or sending. If a listener closes a session, the session is destroyed once all frames
+ * are sent.
  */
 export function deferCalls(prototype: NativeSession): void {
   const { receive, getOutgoingChunk, destroy } = prototype;

@@ -1,7 +1,7 @@
 import type net from "node:net";
 import { everyTick } from "../lib/ticks.ts";
 
-/** Interval at which {@linkcode keepAccepting} repeats `listen`, milliseconds. */
+/** How often {@linkcode keepAccepting} repeats `listen`, in milliseconds. */
 const INTERVAL_MS = 1_000;
 /** Backlog of `listen(2)`. Deno ignores it if the server is already listening. */
 const BACKLOG = 511;

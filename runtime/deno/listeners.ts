@@ -21,24 +21,26 @@ const OPTIONS: readonly SocketOption[] = [
 ];
 const AF_INET = 2, AF_INET6 = 10;
 const INT_BYTES = 4;
-/** Size of `struct sockaddr_storage`, bytes. */
+/** Size of `struct sockaddr_storage`, in bytes. */
 const ADDRESS_BYTES = 128;
 
-/** Where a socket is bound. */
+/** The local port and address to which a socket is bound. */
 interface Bound {
   port: number;
   hostname?: string;
 }
 
 /**
- * Sets socket options for all connections that this process accepts on a port. By default, disables Nagle's algorithm, which delays
- * the end of a response by up to 40 ms, and enables keep-alive. Throws an Error if it fails.
+ * Sets socket options for all connections that this process accepts on a port. By default, disables Nagle's
+ * algorithm, which delays the end of a response by up to 40 ms, and enables keep-alive. Throws an Error if
+ * that fails.
  *
- * Deno 2.9 cannot set these options for TLS listeners or connections. This function sets them on the listener's socket, from which
- * accepted connections inherit them on Linux. Remove when `Deno.listenTls` has these options.
+ * Deno 2.9 cannot set these options for TLS listeners or connections. This function sets them on the
+ * listener's socket, from which accepted connections inherit them on Linux. Remove when `Deno.listenTls` has
+ * these options.
  *
- * With `protocol` "udp", sets the options of this process's UDP sockets on the port instead. A `hostname`, which must be an IPv4 address,
- * leaves out the sockets with another one.
+ * With `protocol` "udp", sets the options of this process's UDP sockets on the port instead. If `hostname` is
+ * given, which must be an IPv4 address, only the sockets that are bound to that address are changed.
  */
 export function setOptionsOnListeners(
   at: number | Bound,
@@ -55,7 +57,7 @@ export function setOptionsOnListeners(
     for (const [level, option, value] of options) {
       const bytes = typeof value === "number" ? bytesOf(value) : value;
       if (libc.setsockopt(fd, level, option, bytes, bytes.length) === 0) continue;
-      if (!isListener(fd, bound, protocol)) break; // another thread has just closed it
+      if (!isListener(fd, bound, protocol)) break; // another thread has just closed the listener
       throw new Error(`Cannot set the options of port "${port}": setsockopt ${level} ${option} failed`);
     }
   }
@@ -92,8 +94,9 @@ export function listenPlain(
 }
 
 /**
- * Sets whether further sockets can be bound to a UDP port that this process has. They must set `reuseAddress`.
- * Share a port only for the moment of a bind: sockets of other users could otherwise receive its datagrams.
+ * Sets whether more sockets can bind to a UDP port that this process has open. The new sockets must set
+ * `reuseAddress`. Share a port only for the duration of a bind, because the sockets of other users could
+ * otherwise receive the port's datagrams.
  */
 export function shareUdpPort(port: number | Bound, isShared: boolean): void {
   setOptionsOnListeners(port, [[SOL_SOCKET, SO_REUSEADDR, isShared ? 1 : 0]], "udp");
@@ -141,7 +144,7 @@ function bytesOf(value: number): Uint8Array<ArrayBuffer> {
   return new Uint8Array(new Int32Array([value]).buffer);
 }
 
-/** A certificate chain and its private key, PEM. */
+/** A certificate chain and its private key, both in PEM. */
 export interface KeyPair {
   cert: string;
   key: string;

@@ -1,20 +1,28 @@
 import { X509Certificate } from "node:crypto";
 import tls from "node:tls";
 
-/** Variable with the sets of root certificates that Deno trusts. Deno reads it when the first TLS client is created. */
+/**
+ * Environment variable that selects the stores of root certificates that Deno trusts. Deno reads it when the
+ * first TLS client is created.
+ */
 const STORES = "DENO_TLS_CA_STORE";
-/** Variable with the file that Deno then takes for the machine's list. */
+/** Environment variable that names the file from which Deno reads the system's root certificates. */
 const FILE = "SSL_CERT_FILE";
-/** Variable with directories of further certificates, separated by colons. OpenSSL and Go read it, but Deno does not. */
+/**
+ * Environment variable with directories of additional root certificates, separated by colons. OpenSSL and Go
+ * read it, but Deno does not.
+ */
 const DIRECTORIES = "SSL_CERT_DIR";
 const PEM = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 
 /**
- * Trusts the certificate authorities of this machine in addition to those that are built in, for example for a company's registry. Call
- * it before the first use of TLS. Has no effect if the user has set the variable, or if the machine has no list of authorities.
+ * Makes Deno trust this machine's certificate authorities in addition to the built-in ones, for example for a
+ * company's registry. Call this before the first use of TLS. Has no effect if the user has set
+ * DENO_TLS_CA_STORE, or if the machine has no certificate store.
  *
- * By default, Deno trusts only the built-in authorities, and with `system` it throws if the machine has no list. This file can be removed
- * when the default includes the machine's authorities, and those in {@linkcode DIRECTORIES}.
+ * By default, Deno trusts only the built-in authorities, and with `system` it throws if the machine has no
+ * store. This file can be removed when Deno's default includes the machine's authorities, and those in
+ * {@linkcode DIRECTORIES}.
  */
 export function trustMachineAuthorities(): void {
   if (Deno.env.get(STORES) !== undefined) return;
@@ -27,7 +35,10 @@ export function trustMachineAuthorities(): void {
   }
 }
 
-/** Returns the PEM certificates of this machine's list, or of SSL_CERT_FILE, and those in SSL_CERT_DIR. Skips what is missing or invalid. */
+/**
+ * Returns this machine's root certificates in PEM: those in the system store (or SSL_CERT_FILE), and those in
+ * SSL_CERT_DIR. Skips missing files and invalid certificates.
+ */
 export function machineAuthorities(): string[] {
   const files = (Deno.env.get(DIRECTORIES)?.split(":") ?? [])
     .flatMap((dir) => orNone(() => Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`)));
@@ -38,7 +49,10 @@ export function machineAuthorities(): string[] {
   ];
 }
 
-/** Makes {@linkcode FILE} name a file with all of {@linkcode machineAuthorities}, until disposal. Has no effect on a full disk. */
+/**
+ * Points SSL_CERT_FILE at a temporary file with all certificates of {@linkcode machineAuthorities}, until
+ * disposal. Has no effect if the disk is full.
+ */
 function completeList(): Disposable {
   const undo = new DisposableStack();
   const before = Deno.env.get(FILE);
@@ -48,7 +62,7 @@ function completeList(): Disposable {
     Deno.env.set(FILE, path);
     undo.defer(() => before === undefined ? Deno.env.delete(FILE) : Deno.env.set(FILE, before));
   } catch {
-    // The agent must start all the same.
+    // Continue without the file, because the agent must start even on a full disk.
   }
   return undo;
 }

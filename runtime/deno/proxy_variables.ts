@@ -1,18 +1,23 @@
 /**
- * Keeps HTTP_PROXY, NO_PROXY and similar variables away from connections within this machine.
+ * Prevents HTTP_PROXY, NO_PROXY and similar environment variables from affecting connections within this
+ * machine.
  *
- * Deno reads them when it creates an HTTP client. It uses a proxy for loopback addresses too, and applies NO_PROXY even to a client
- * with an explicit `proxy`. This file can be removed when it does neither.
+ * Deno reads these variables when it creates an HTTP client. It uses a proxy for loopback addresses too, and
+ * applies NO_PROXY even to a client with an explicit `proxy`. This file can be removed when Deno does
+ * neither.
  *
  * @module
  */
 
 import { outboundEnvironment, PROXY_VARIABLES } from "../lib/proxy_settings.ts";
 
-/** Variables with the hosts that need no proxy. */
+/** Environment variables that list the hosts to reach without a proxy. */
 const NO_PROXY = ["NO_PROXY", "no_proxy"];
 
-/** Returns a client for `fetch` that connects to one address, whatever the URL and the environment say. */
+/**
+ * Returns a client for `fetch` that always connects to `address`, regardless of the request's URL and of
+ * proxy variables.
+ */
 export function directHttpClient(
   address: { hostname: string; port: number },
   options: Pick<Deno.CreateHttpClientOptions, "http1" | "http2"> = {},
@@ -28,8 +33,9 @@ export function directHttpClient(
 }
 
 /**
- * Makes `fetch` and child processes read this process's variables as `proxySettingsOf` does, and thus reach loopback
- * addresses without a proxy. Call it before the first `fetch`. Throws `invalid` for a proxy that Deno would silently ignore.
+ * Normalizes this process's proxy variables, so that `fetch` and child processes interpret them as
+ * `proxySettingsOf` does, and reach loopback addresses without a proxy. Call this before the first `fetch`.
+ * Throws `invalid` for a proxy setting that Deno would silently ignore.
  */
 export function applyProxySettings(): void {
   const variables = outboundEnvironment();

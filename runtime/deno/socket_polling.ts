@@ -1,6 +1,9 @@
 import { cString, libc } from "./c_library.ts";
 
-/** Variable with the number of tasks that Deno's scheduler runs between two polls of the sockets. Deno reads it when a thread starts. */
+/**
+ * Environment variable with the number of tasks that Deno's scheduler runs between two polls of the sockets.
+ * Deno reads it when a thread starts.
+ */
 export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
 
 /**
@@ -17,7 +20,8 @@ export function pollSocketsEveryTurn(): void {
     Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
     executeAgain();
   } finally {
-    // Workers keep the default. Nearly all their work comes from sockets, so they become idle unless they poll.
+    // Unset the variable so that workers keep Deno's default. Nearly all of a worker's work comes from
+    // sockets, so a worker that does not poll soon becomes idle, and polls then.
     Deno.env.delete(POLL_INTERVAL_VARIABLE);
   }
 }
@@ -25,7 +29,7 @@ export function pollSocketsEveryTurn(): void {
 /** Replaces the process with the same command. Throws if that fails. */
 function executeAgain(): never {
   const program = Deno.execPath();
-  // Unlike `Deno.args`, this includes the options of Deno.
+  // Unlike `Deno.args`, /proc/self/cmdline includes Deno's own options.
   const words = Deno.readFileSync("/proc/self/cmdline");
   libc.execv(cString(program), argumentVector(words));
   throw new Error(`Cannot execute "${program}": the kernel refuses it`);

@@ -2,9 +2,11 @@ import { libc } from "./c_library.ts";
 
 /** Constants of Linux: address families, and the argument of `shutdown(2)` that closes both directions. */
 const AF_INET = 2, AF_INET6 = 10, SHUT_RDWR = 2;
-/** Address of the family AF_UNSPEC. `connect(2)` to it resets a TCP connection. */
+/**
+ * A socket address of the family AF_UNSPEC. Calling `connect(2)` with this address resets a TCP connection.
+ */
 const UNSPECIFIED = new Uint8Array(16);
-/** Size of `struct sockaddr_storage`, bytes. */
+/** Size of `struct sockaddr_storage`, in bytes. */
 const ADDRESS_BYTES = 128;
 
 type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
@@ -20,7 +22,10 @@ type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
  * Remove when `close()` of a TLS connection always closes its socket.
  */
 export class SocketScan {
-  /** Bound at once, so that only the constructor can fail for lack of the C library. */
+  /**
+   * Bound during construction, so that a missing C library makes the constructor fail rather than a later
+   * scan.
+   */
   readonly #getpeername = libc.getpeername;
   readonly #address = new Uint8Array(ADDRESS_BYTES);
   readonly #view = new DataView(this.#address.buffer);

@@ -1,12 +1,21 @@
 import { libc } from "./c_library.ts";
 
-/** Short time slice of the scheduler, nanoseconds. Linux's default is 1.4 ms or more, depending on the CPU count. */
+/**
+ * The shortened scheduler time slice, in nanoseconds. Linux's default is 1.4 ms or more, depending on the CPU
+ * count.
+ */
 const SLICE_NS = 200_000n;
 /** Numbers of the system calls sched_setattr and sched_getattr by architecture. */
 const CALLS = { x86_64: [314n, 315n], aarch64: [274n, 275n] } as const;
-/** Size of `struct sched_attr`, and the offsets of `sched_policy`, `sched_flags`, `sched_nice` and `sched_runtime`, bytes. */
+/**
+ * Size of `struct sched_attr`, and the offsets of `sched_policy`, `sched_flags`, `sched_nice` and
+ * `sched_runtime`, in bytes.
+ */
 const [ATTRIBUTES_BYTES, POLICY, FLAGS, NICE, RUNTIME] = [48, 4, 8, 16, 24];
-/** Nice value with three times the weight of other threads. With more, a busy agent would slow its own proxy too much. */
+/**
+ * Nice value that gives a thread three times the scheduling weight of other threads. With a higher weight, a
+ * busy agent would slow down the node's proxy too much.
+ */
 const PREFERRED_NICE = -5;
 const SCHED_FLAG_RESET_ON_FORK = 1n;
 /** The default scheduling policy. */

@@ -10,11 +10,11 @@ import { keepAccepting } from "../keep_accepting.ts";
 /** Number of event loop iterations in which the server tries to accept the first connection. */
 const TURNS = 100;
 
-// Handles signals from the start, like the agent.
+// Install a signal handler at the start, as the agent does.
 Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
 
 const server = net.createServer((socket) => {
-  socket.on("error", () => {}); // the early client has gone
+  socket.on("error", () => {}); // the first client has already disconnected
   socket.end("accepted");
 });
 server.listen(0, "127.0.0.1");
@@ -28,7 +28,7 @@ try {
 } catch (error) {
   if (!(error instanceof Error && "code" in error && error.code === "EMFILE")) throw error;
 }
-files.pop()!.close(); // for the client's end of the connection
+files.pop()!.close(); // frees one descriptor for the client's end of the connection
 const early = await Deno.connect({ hostname: "127.0.0.1", port });
 for (let turn = 0; turn < TURNS; turn++) await setImmediate();
 for (const file of files) file.close();
